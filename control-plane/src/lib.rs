@@ -16,6 +16,7 @@ pub mod certificate_requests;
 pub mod certification;
 pub mod config;
 pub mod context;
+pub mod declarations;
 pub mod delegations;
 pub mod directory;
 pub mod dispatch;

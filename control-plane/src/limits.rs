@@ -1,6 +1,7 @@
 //! All limits of the control plane. Any number that limits something belongs here.
 
 pub mod backups;
+pub mod declarations;
 pub mod health;
 pub mod hosts;
 pub mod lost_chunks;

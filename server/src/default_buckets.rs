@@ -1,13 +1,9 @@
-//! Creates the buckets that `BULKHEAD_DEFAULT_BUCKETS` lists, with their anonymous access.
+//! Declares the buckets that `BULKHEAD_DEFAULT_BUCKETS` lists, with their anonymous access.
 
-use anyhow::{Context as _, bail};
-use bulkhead_cli::Connection;
-use bulkhead_control_plane::accounts::endpoints::{CHANGE_RESOURCE, READ_RESOURCES, ResourceChange, ResourceSelection};
-use bulkhead_hosting::{
-    host_dir::HostDir,
-    server_state::{AnonymousAccess, ServerState},
-};
-use bulkhead_model::{AccountId, names::check_bucket_name};
+use anyhow::bail;
+use bulkhead_cli::{declarations::Declaration, unattended::BucketList};
+use bulkhead_hosting::server_state::AnonymousAccess;
+use bulkhead_model::names::check_bucket_name;
 use serde_json::Value;
 use std::collections::BTreeMap;
 
@@ -34,44 +30,12 @@ pub fn parse(list: &str) -> anyhow::Result<BTreeMap<String, AnonymousAccess>> {
     Ok(buckets)
 }
 
-/// Creates the missing buckets. The policy of an existing bucket changes only if its declared access differs from the
-/// one that was last applied, so a restart does not undo a later change.
-pub async fn apply(
-    api: &Connection,
-    host_dir: &HostDir,
-    state: &mut ServerState,
-    account: AccountId,
-    declared: &BTreeMap<String, AnonymousAccess>,
-) -> anyhow::Result<()> {
-    let selection = ResourceSelection::default();
-    let existing = api.call_with_body(READ_RESOURCES.with_ids(&account), &selection).await?.bucket_names;
-
-    let mut changes = Vec::new();
-    for (name, access) in declared {
-        let applied_access = state.bucket_access.entry(name.clone()).or_insert(Some(AnonymousAccess::None));
-        if !existing.contains(name) {
-            changes.push((name, ResourceChange::CreateBucket { bucket: name.clone(), object_lock: false }));
-            *applied_access = Some(AnonymousAccess::None);
-        }
-        if *applied_access != Some(*access) {
-            let change = match policy(name, *access) {
-                Some(policy) => ResourceChange::SetBucketPolicy { bucket: name.clone(), policy },
-                None => ResourceChange::DeleteBucketPolicy { bucket: name.clone() },
-            };
-            changes.push((name, change));
-            *applied_access = None;
-        }
+pub fn to_list(buckets: &BTreeMap<String, AnonymousAccess>) -> BucketList<'static> {
+    BucketList {
+        name: "DEFAULT_BUCKETS",
+        declaration: Declaration::new("default-buckets"),
+        policies: buckets.iter().map(|(name, access)| (name.clone(), policy(name, *access))).collect(),
     }
-
-    // If this start is interrupted, the next one must write these policies whatever it declares.
-    state.save(host_dir)?;
-    for (name, change) in changes {
-        let result = api.call_with_body(CHANGE_RESOURCE.with_ids(&account), &change).await;
-        result.with_context(|| format!("cannot set up the default bucket {name}"))?;
-    }
-
-    state.bucket_access.extend(declared.iter().map(|(name, access)| (name.clone(), Some(*access))));
-    Ok(state.save(host_dir)?)
 }
 
 /// Returns the bucket policy that `mc anonymous set` would write.

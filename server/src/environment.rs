@@ -7,11 +7,13 @@ use std::{collections::BTreeMap, fs};
 
 pub struct Environment {
     pub root_credentials: Option<Credentials>,
-    pub default_buckets: BTreeMap<String, AnonymousAccess>,
+    pub default_buckets: Option<BTreeMap<String, AnonymousAccess>>,
     pub address: Option<String>,
     pub console_address: Option<String>,
     /// The names of the `MINIO_` variables that have no effect.
     pub ignored_names: Vec<String>,
+    /// Why variables cannot be applied. They count as unset.
+    pub errors: Vec<String>,
 }
 
 impl Environment {
@@ -25,22 +27,22 @@ impl Environment {
             let value = value.into_string().ok().with_context(|| format!("{name} is not valid UTF-8"))?;
             variables.insert(name.to_owned(), value);
         }
-        Self::parse(variables)
+        Ok(Self::parse(variables))
     }
 
-    pub fn parse(mut variables: BTreeMap<String, String>) -> anyhow::Result<Self> {
+    pub fn parse(mut variables: BTreeMap<String, String>) -> Self {
         // Compose turns an unset variable into an empty one.
         variables.retain(|_, value| !value.is_empty());
         let mut variables = Variables(variables);
 
-        let mut root_credentials = None;
+        let mut root_credentials = Ok(None);
         for [user, password] in [
             ["BULKHEAD_ROOT_USER", "BULKHEAD_ROOT_PASSWORD"],
             ["MINIO_ROOT_USER", "MINIO_ROOT_PASSWORD"],
             ["MINIO_ACCESS_KEY", "MINIO_SECRET_KEY"],
         ] {
-            if root_credentials.is_none() {
-                root_credentials = variables.take_credentials(user, password)?;
+            if matches!(root_credentials, Ok(None)) {
+                root_credentials = variables.take_credentials(user, password);
             }
         }
 
@@ -48,27 +50,46 @@ impl Environment {
             .0
             .remove_entry("BULKHEAD_DEFAULT_BUCKETS")
             .or_else(|| variables.0.remove_entry("MINIO_DEFAULT_BUCKETS"));
-        let default_buckets = match bucket_list {
-            Some((name, list)) => default_buckets::parse(&list).with_context(|| format!("{name} is not valid"))?,
-            None => BTreeMap::new(),
-        };
+        let default_buckets = bucket_list
+            .map(|(name, list)| default_buckets::parse(&list).with_context(|| format!("{name} is not valid")))
+            .transpose();
+
+        let mut errors = variables.take_unsupported_restrictions();
+        let root_credentials = root_credentials.map_err(|error| errors.push(format!("{error:#}"))).unwrap_or_default();
+        let default_buckets = default_buckets.map_err(|error| errors.push(format!("{error:#}"))).unwrap_or_default();
 
         let address = variables.0.remove("MINIO_ADDRESS");
-        let browser = variables.0.remove("MINIO_BROWSER").unwrap_or_default().to_ascii_lowercase();
-        let console_address = match browser.as_str() {
-            "off" | "false" | "no" | "0" | "disabled" => Some("off".to_owned()),
-            _ => variables.0.remove("MINIO_CONSOLE_ADDRESS"),
+        let console_address = match variables.0.remove("MINIO_BROWSER").is_some_and(|value| is_off(&value)) {
+            true => Some("off".to_owned()),
+            false => variables.0.remove("MINIO_CONSOLE_ADDRESS"),
         };
 
         let ignored_names = variables.0.into_keys().filter(|name| name.starts_with("MINIO_")).collect();
-        Ok(Self { root_credentials, default_buckets, address, console_address, ignored_names })
+        Self { root_credentials, default_buckets, address, console_address, ignored_names, errors }
     }
+}
+
+fn is_off(value: &str) -> bool {
+    ["off", "false", "no", "0", "disabled"].contains(&value.to_ascii_lowercase().as_str())
 }
 
 /// The variables that have not been used yet.
 struct Variables(BTreeMap<String, String>);
 
 impl Variables {
+    /// Returns an error for each variable that would restrict access on MinIO. Ignoring it would leave that open.
+    fn take_unsupported_restrictions(&mut self) -> Vec<String> {
+        let mut errors = Vec::new();
+        if self.0.remove("MINIO_API_ROOT_ACCESS").is_some_and(|value| is_off(&value)) {
+            errors.push("MINIO_API_ROOT_ACCESS is not supported; unset it, and use `bulkhead key disable`".into());
+        }
+        if self.0.remove("MINIO_API_CORS_ALLOW_ORIGIN").is_some_and(|origins| origins != "*") {
+            errors
+                .push("MINIO_API_CORS_ALLOW_ORIGIN is not supported; unset it, and give each bucket CORS rules".into());
+        }
+        errors
+    }
+
     fn take_credentials(&mut self, user_name: &str, password_name: &str) -> anyhow::Result<Option<Credentials>> {
         match (self.take_value_or_file(user_name)?, self.take_value_or_file(password_name)?) {
             (None, None) => Ok(None),
@@ -97,7 +118,7 @@ impl Variables {
 mod tests {
     use super::*;
 
-    fn parse(variables: &[(&str, &str)]) -> anyhow::Result<Environment> {
+    fn parse(variables: &[(&str, &str)]) -> Environment {
         Environment::parse(variables.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect())
     }
 
@@ -109,8 +130,7 @@ mod tests {
             ("MINIO_ROOT_USER", "second"),
             ("MINIO_REGION", "eu"),
             ("MINIO_DOMAIN", ""),
-        ])
-        .expect("valid");
+        ]);
         assert_eq!(environment.root_credentials.expect("set").access_key_id.as_str(), "first");
         assert_eq!(environment.ignored_names, ["MINIO_REGION", "MINIO_ROOT_USER"]);
     }
@@ -122,8 +142,9 @@ mod tests {
             (&[("MINIO_ROOT_USER", "admin"), ("MINIO_ROOT_PASSWORD", "tiny")], "8 to"),
             (&[("MINIO_ROOT_USER", "a"), ("MINIO_ROOT_PASSWORD", "tiny-but-valid")], "access key id"),
             (&[("MINIO_ROOT_USER", "admin"), ("MINIO_ROOT_PASSWORD_FILE", "/nonexistent/file")], "cannot be read"),
+            (&[("MINIO_API_ROOT_ACCESS", "off")], "not supported"),
         ] {
-            let message = format!("{:#}", parse(variables).err().expect(reason));
+            let message = parse(variables).errors.concat();
             assert!(message.contains(reason) && !message.contains("tiny"), "{message}");
         }
     }

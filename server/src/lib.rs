@@ -7,6 +7,7 @@ mod addresses;
 mod agent;
 mod configs;
 mod data_dir;
+mod declarations;
 mod default_buckets;
 mod environment;
 mod lifecycle;

@@ -4,15 +4,16 @@ use crate::{
     addresses::{self, PortFinder},
     agent::{Agent, Instruction, missing_data_message, node_action},
     configs::{self, Layout},
-    data_dir, default_buckets,
+    data_dir,
+    declarations::Declarations,
     environment::Environment,
-    limits::{PART_READY_TIMEOUT, RETRY_PAUSE, WAIT_LOG_INTERVAL},
+    limits::{DECLARATIONS_WAIT, PART_READY_TIMEOUT, RETRY_PAUSE, WAIT_LOG_INTERVAL},
     parts::Parts,
-    root_account, start_message,
+    start_message,
 };
 use anyhow::{Context as _, bail, ensure};
 use bulkhead_agent::node_files;
-use bulkhead_cli::{GlobalOptions, server::ServerOptions};
+use bulkhead_cli::server::ServerOptions;
 use bulkhead_hosting::{
     bootstrap,
     files::write_atomically,
@@ -21,7 +22,6 @@ use bulkhead_hosting::{
     server_state::ServerState,
     takeover,
 };
-use bulkhead_model::api::control_plane::AccountState;
 use bulkhead_router::console::ConsoleFactory;
 use bulkhead_service::{
     Env, health,
@@ -30,7 +30,7 @@ use bulkhead_service::{
     telemetry::{self, LogFormat, ProcessIdentity, TelemetryConfig},
 };
 use futures::FutureExt as _;
-use std::{fs, path::Path, pin::pin, sync::Arc};
+use std::{convert::Infallible, fs, path::Path, pin::pin, sync::Arc};
 use tokio::{sync::watch, time::timeout};
 
 /// Hides the routine events of Raft and of the control plane, which say nothing to the operator of one server.
@@ -76,6 +76,10 @@ pub async fn run(
     }
 
     data_dir::check(&options.dir)?;
+    let state = ServerState::load(&HostDir::new(&options.dir)?)?;
+    let has_data = state.is_some_and(|state| state.is_set_up && !state.is_first_start);
+    ensure!(has_data || environment.errors.is_empty(), "{}", environment.errors.join("; "));
+
     let _lock = data_dir::lock(&options.dir)?;
     let mut parts = Parts::new(telemetry.metrics(), env.clone());
     let ready_file = options.ready_file.clone();
@@ -188,12 +192,15 @@ impl Server {
         agent.is_new = !state.is_set_up;
         agent.has_node = self.has_node;
 
-        let mut set_up = pin!(self.create_declared_resources(state, agent.watch_connection()));
+        let is_applied = watch::Sender::new(false);
+        let mut set_up = pin!(self.wait_for_declarations(state.is_first_start, is_applied.subscribe()));
+        let mut declarations = Box::pin(self.maintain_declarations(state, agent.watch_connection(), &is_applied));
         let mut is_open = false;
         loop {
             let instruction = tokio::select! {
                 error = parts.wait_for_failure() => return Err(error),
                 instruction = agent.next_instruction() => Some(instruction?),
+                Err(error) = &mut declarations => return Err(error),
                 result = &mut set_up, if !is_open => result.map(|()| None)?,
             };
 
@@ -232,44 +239,29 @@ impl Server {
         }
     }
 
-    /// Applies the root credentials, the default buckets and the fleet file.
-    async fn create_declared_resources(
+    async fn maintain_declarations(
         &self,
-        mut state: ServerState,
+        state: ServerState,
         mut is_connected: watch::Receiver<bool>,
-    ) -> anyhow::Result<()> {
-        let host_dir = &self.layout.host_dir;
-        if self.is_in_fleet {
-            // The fleet may have changed since these were written, and the router must start even if it is down.
-            if self.options.file.is_some() || root_account::has_pending_change(host_dir, &state, &self.environment)? {
-                tracing::warn!(
-                    "--file and changes of the root credentials or default buckets have no effect, because other hosts \
-                     have joined. The previous credentials still work. Use `bulkhead apply` or `bulkhead key`"
-                );
-            }
-            return Ok(());
-        }
-
+        is_applied: &watch::Sender<bool>,
+    ) -> anyhow::Result<Infallible> {
         is_connected.wait_for(|is_connected| *is_connected).await?;
-        let options = GlobalOptions::for_data_dir(host_dir.dir.clone());
-        let api = options.connect()?;
-        root_account::apply(&api, host_dir, &mut state, self.environment.root_credentials.as_ref()).await?;
+        let host_dir = &self.layout.host_dir;
+        let declarations = Declarations::new(&self.options, &self.environment, host_dir, state, self.is_in_fleet)?;
+        declarations.maintain(&self.env, is_applied).await
+    }
 
-        let buckets = &self.environment.default_buckets;
-        if !buckets.is_empty() {
-            match root_account::find(&api).await?.filter(|account| account.state == AccountState::Active) {
-                Some(account) => {
-                    default_buckets::apply(&api, host_dir, &mut state, account.account_id, buckets).await?
-                }
-                None => tracing::warn!("the default buckets were skipped, because the account root is not active"),
-            }
-        }
-
-        if let Some(file) = &self.options.file {
-            let keys_file = host_dir.file_path("generated-keys.txt");
-            for line in bulkhead_cli::apply_at_server_start(&options, file, &keys_file).await? {
-                tracing::info!("{line}");
-            }
+    async fn wait_for_declarations(
+        &self,
+        is_first_start: bool,
+        mut is_applied: watch::Receiver<bool>,
+    ) -> anyhow::Result<()> {
+        let applied = is_applied.wait_for(|is_applied| *is_applied);
+        if is_first_start {
+            applied.await?;
+        // In a fleet, the router must start even if the control plane is down.
+        } else if !self.is_in_fleet && timeout(DECLARATIONS_WAIT, applied).await.is_err() {
+            tracing::warn!("serving clients while the variables and the fleet file are still being applied");
         }
         Ok(())
     }

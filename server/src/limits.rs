@@ -14,3 +14,10 @@ pub const CAPACITY_CHANGE_PERMILLE_MIN: u64 = 10;
 
 /// How long a server whose router cannot start waits for its fleet to send another configuration.
 pub const NEW_CONFIGURATION_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// How long a server that has data waits for its declarations before it serves clients.
+pub const DECLARATIONS_WAIT: Duration = Duration::from_secs(30);
+/// The first pause before a declaration is retried. It doubles with each failure.
+pub const DECLARATION_RETRY_PAUSE: Duration = Duration::from_secs(2);
+/// How often the server looks whether a restore has replaced its root account.
+pub const ROOT_ACCOUNT_POLL_INTERVAL: Duration = Duration::from_secs(1);

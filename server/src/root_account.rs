@@ -1,31 +1,36 @@
 //! Keeps the account `root` and its access key consistent with the root credentials in the environment.
 
-use crate::environment::Environment;
 use anyhow::{Context as _, anyhow};
 use bulkhead_api::{Account, CreateAccount};
 use bulkhead_cell_limits::standalone::ROOT_ACCOUNT_EMAIL;
-use bulkhead_cli::Connection;
+use bulkhead_cli::{
+    CliError, Connection,
+    declarations::{Declaration, secret_digest},
+    unattended::{SecretState, fetch_secret_state},
+};
 use bulkhead_control_plane::{
-    accounts::endpoints::{CREATE, DELETE_KEY, SET_CUSTOM_KEY},
+    accounts::endpoints::{CREATE, DELETE_KEY, ENABLE_KEY, LIST_CUSTOM_KEYS, SET_CUSTOM_KEY, SHOW},
     directory::rules::standalone::ROOT_ACCOUNT_NAME,
-    provision::fleet_key::FleetKey,
     secrets,
 };
 use bulkhead_hosting::{
     files::write_atomically,
     host_dir::{self, HostDir},
-    protocol::{FleetSecret, standalone_cell},
-    server_state::ServerState,
 };
 use bulkhead_model::{
-    AccessKeyId, AccountLimits,
+    AccessKeyId, AccountId, AccountLimits,
     api::{
-        control_plane::{Quota, Reservation, ResourceKind},
-        custom_keys::{SecretAccessKey, SetKey},
+        control_plane::{AccountState, Quota, Reservation, ResourceKind},
+        custom_keys::{CustomKey, SecretAccessKey, SetKey},
+        declarations::Decision,
     },
 };
-use bulkhead_service::env::Rng;
-use std::{fs, path::PathBuf};
+use bulkhead_service::env::{Clock, Rng};
+use std::{collections::BTreeSet, fs, path::PathBuf};
+
+/// Marks the key of the root credentials. Unlike a record in the control plane, the mark is restored with the key.
+const KEY_DESCRIPTION: &str = "The root credentials of the server.";
+const ACCOUNT_ITEM: &str = "account";
 
 #[derive(Clone)]
 pub struct Credentials {
@@ -44,14 +49,11 @@ impl Credentials {
         SetKey {
             access_key_id: Some(self.access_key_id.clone()),
             secret_access_key: Some(self.secret.clone()),
+            description: Some(KEY_DESCRIPTION.into()),
             replace: true,
+            is_declared: true,
             ..SetKey::default()
         }
-    }
-
-    fn digest(&self, host_dir: &HostDir) -> anyhow::Result<String> {
-        let label = format!("root credentials\n{}\n{}", self.access_key_id, self.secret.0);
-        Ok(FleetKey::read(&host_dir.secret_file(FleetSecret::FleetKey))?.stable_digest(&standalone_cell(), &label))
     }
 }
 
@@ -61,62 +63,131 @@ pub fn generated_credentials_file(host_dir: &HostDir) -> PathBuf {
 }
 
 pub async fn find(api: &Connection) -> anyhow::Result<Option<Account>> {
-    Ok(api.list_accounts().await?.into_iter().find(|account| account.email == ROOT_ACCOUNT_EMAIL))
+    Ok(api.call_optional(SHOW.with_ids(&ROOT_ACCOUNT_EMAIL)).await?)
 }
 
-/// Returns whether these credentials are the ones that were last applied.
-pub fn is_applied(host_dir: &HostDir, state: &ServerState, credentials: &Credentials) -> anyhow::Result<bool> {
-    Ok(state.root_credentials_digest == Some(credentials.digest(host_dir)?))
-}
-
-/// Creates the account on the first start, and replaces its key when the credentials change. Unchanged credentials are
-/// not applied again, so a key that an operator has deleted stays deleted.
-pub async fn apply(
-    api: &Connection,
-    host_dir: &HostDir,
-    state: &mut ServerState,
-    configured: Option<&Credentials>,
-) -> anyhow::Result<()> {
+/// Creates the account at the first start, with generated credentials if none are configured.
+pub async fn set_up(api: &Connection, host_dir: &HostDir, configured: Option<&Credentials>) -> anyhow::Result<()> {
     let credentials = match configured {
-        Some(credentials) => credentials.clone(),
-        None if state.is_set_up => return Ok(()),
+        Some(credentials) => {
+            host_dir::not_found_as_none(fs::remove_file(generated_credentials_file(host_dir)))?;
+            credentials.clone()
+        }
         None => generate_credentials(host_dir)?,
     };
-    if state.is_set_up && is_applied(host_dir, state, &credentials)? {
-        return Ok(());
-    }
-
-    // If this start is interrupted, the next one must replace the new key even if it has the previous credentials.
-    state.root_key_ids.insert(credentials.access_key_id.clone());
-    state.root_credentials_digest = None;
-    if state.is_set_up {
-        state.save(host_dir)?;
-    }
 
     match find(api).await? {
-        None => create(api, &credentials).await.context("cannot create the root account")?,
-        Some(account) => {
-            let result =
-                api.call_with_body(SET_CUSTOM_KEY.with_ids(&account.account_id), &credentials.to_request()).await;
-            result.context("cannot change the root credentials")?;
-            for old_id in state.root_key_ids.iter().filter(|id| **id != credentials.access_key_id) {
-                let result = api.call_optional(DELETE_KEY.with_ids(&account.account_id, old_id)).await;
-                result.with_context(|| format!("cannot delete the previous root key, {old_id}"))?;
-            }
-            tracing::info!("changed the root credentials");
-        }
+        None => create(api, &credentials).await.context("cannot create the root account"),
+        Some(account) => replace_key(api, account.account_id, &credentials).await.map(drop),
     }
-
-    if configured.is_some() {
-        host_dir::not_found_as_none(fs::remove_file(generated_credentials_file(host_dir)))?;
-    }
-    state.root_key_ids.retain(|id| *id == credentials.access_key_id);
-    state.root_credentials_digest = Some(credentials.digest(host_dir)?);
-    state.is_set_up = true;
-    Ok(state.save(host_dir)?)
 }
 
-async fn create(api: &Connection, credentials: &Credentials) -> anyhow::Result<()> {
+/// Makes the configured credentials the ones that work, unless somebody has revoked them. Returns what stays different.
+pub async fn apply(api: &Connection, host_dir: &HostDir, credentials: &Credentials) -> anyhow::Result<Option<String>> {
+    let account = find(api).await?;
+    let declaration = Declaration::new("root-credentials");
+    let mut merge = declaration.load(api, None, false).await?;
+    let digest = secret_digest(&credentials.access_key_id, &credentials.secret);
+    let decision = merge.decide(ACCOUNT_ITEM, &digest, account.is_some());
+
+    let settled = merge.take_settled();
+    if !settled.is_empty() {
+        declaration.save(api, None, &settled).await?;
+    }
+
+    let outcome = match account {
+        None if decision == Decision::Apply => {
+            declaration.record_change(api, None, &merge.take_staged(), create(api, credentials)).await?;
+            KeyState::Changed
+        }
+        None => {
+            KeyState::Different("the account root does not exist; restore it, or change the root credentials".into())
+        }
+        Some(account) if account.state != AccountState::Active => {
+            KeyState::Different("the account root is not active".into())
+        }
+        Some(account) => {
+            replace_key(api, account.account_id, credentials).await.context("cannot change the root credentials")?
+        }
+    };
+
+    match outcome {
+        KeyState::Unchanged => Ok(None),
+        KeyState::Different(difference) => Ok(Some(difference)),
+        KeyState::Changed => {
+            tracing::info!("changed the root credentials");
+            host_dir::not_found_as_none(fs::remove_file(generated_credentials_file(host_dir)))?;
+            Ok(None)
+        }
+    }
+}
+
+enum KeyState {
+    Unchanged,
+    Changed,
+    Different(String),
+}
+
+async fn replace_key(api: &Connection, account: AccountId, credentials: &Credentials) -> anyhow::Result<KeyState> {
+    let id = &credentials.access_key_id;
+    let keys = api.call(LIST_CUSTOM_KEYS.with_ids(&account)).await?;
+    let current = keys.iter().find(|key| key.access_key_id == *id);
+    let revoked = || KeyState::Different(format!("the root password of {id} was revoked by hand; choose a new one"));
+    let has_ended =
+        |key: &CustomKey| key.disabled || key.expires_at.is_some_and(|at| at <= Clock::system().wall_time());
+
+    let mut state = match fetch_secret_state(api, account, &credentials.to_request(), current).await? {
+        SecretState::Revoked => revoked(),
+        SecretState::Current if current.is_some_and(has_ended) => revoked(),
+        SecretState::Current if current.is_some_and(|key| key.user.is_some()) => {
+            KeyState::Different(format!("the key {id} belongs to a user; choose another root user"))
+        }
+        SecretState::Current => {
+            mark(api, current.into_iter()).await?;
+            KeyState::Unchanged
+        }
+        SecretState::New => {
+            api.call_with_body(SET_CUSTOM_KEY.with_ids(&account), &credentials.to_request()).await?;
+            if current.is_some_and(|key| key.disabled) {
+                api.call(ENABLE_KEY.with_ids(&account, id)).await?;
+            }
+            KeyState::Changed
+        }
+    };
+
+    for old in keys.iter().filter(|key| is_marked(key) && key.access_key_id != *id) {
+        // Deleting a key revokes its secret for ever, and the operator may return to these credentials.
+        let request = SetKey { generate_secret: true, is_declared: true, ..old.clone().into_request() };
+        api.call_with_body(SET_CUSTOM_KEY.with_ids(&account), &request).await?;
+        let result = api.call_optional(DELETE_KEY.with_ids(&account, &old.access_key_id)).await;
+        result.with_context(|| format!("cannot delete the previous root key, {}", old.access_key_id))?;
+        if matches!(state, KeyState::Unchanged) {
+            state = KeyState::Changed;
+        }
+    }
+    Ok(state)
+}
+
+fn is_marked(key: &CustomKey) -> bool {
+    key.user.is_none() && key.description.as_deref() == Some(KEY_DESCRIPTION)
+}
+
+/// Marks the keys with these ids as those of the root credentials.
+pub async fn mark_keys(api: &Connection, account: AccountId, ids: &BTreeSet<AccessKeyId>) -> anyhow::Result<()> {
+    let keys = api.call(LIST_CUSTOM_KEYS.with_ids(&account)).await?;
+    mark(api, keys.iter().filter(|key| key.user.is_none() && ids.contains(&key.access_key_id))).await
+}
+
+async fn mark(api: &Connection, keys: impl Iterator<Item = &CustomKey>) -> anyhow::Result<()> {
+    for key in keys.filter(|key| !is_marked(key)) {
+        let description = Some(KEY_DESCRIPTION.into());
+        let request = SetKey { description, is_declared: true, ..key.clone().into_request() };
+        api.call_with_body(SET_CUSTOM_KEY.with_ids(&key.account_id), &request).await?;
+    }
+    Ok(())
+}
+
+async fn create(api: &Connection, credentials: &Credentials) -> Result<(), CliError> {
     let request = CreateAccount {
         name: ROOT_ACCOUNT_NAME.into(),
         email: ROOT_ACCOUNT_EMAIL.into(),
@@ -148,17 +219,4 @@ fn generate_credentials(host_dir: &HostDir) -> anyhow::Result<Credentials> {
     let text = variables.map(|(name, value)| format!("export {name}={value}\n")).concat();
     write_atomically(&generated_credentials_file(host_dir), &text)?;
     Credentials::new(&user, password)
-}
-
-/// Returns whether the environment asks for a change of the root account that has not been made.
-pub fn has_pending_change(host_dir: &HostDir, state: &ServerState, environment: &Environment) -> anyhow::Result<bool> {
-    let is_key_applied = match &environment.root_credentials {
-        Some(credentials) => is_applied(host_dir, state, credentials)?,
-        None => true,
-    };
-    Ok(!is_key_applied
-        || environment
-            .default_buckets
-            .iter()
-            .any(|(name, access)| state.bucket_access.get(name) != Some(&Some(*access))))
 }

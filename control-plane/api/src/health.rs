@@ -116,6 +116,7 @@ pub enum ProblemKind {
     ControlPlaneDown,
     CopiesMissing,
     DataUnreadable,
+    DeclarationDiffers,
     DiskFailed,
     DiskFull,
     DiskSlow,
@@ -152,7 +153,7 @@ pub enum ProblemKind {
 }
 
 impl ProblemKind {
-    pub const ALL: [(Self, &'static str); 41] = [
+    pub const ALL: [(Self, &'static str); 42] = [
         (Self::AccountBackupMissing, "account-backup-missing"),
         (Self::AccountBackupOld, "account-backup-old"),
         (Self::DirectorySnapshotOld, "backup-old"),
@@ -169,6 +170,7 @@ impl ProblemKind {
         (Self::ControlPlaneDown, "control-plane-down"),
         (Self::CopiesMissing, "copies-missing"),
         (Self::DataUnreadable, "data-unreadable"),
+        (Self::DeclarationDiffers, "declaration-differs"),
         (Self::DiskFailed, "disk-failed"),
         (Self::DiskFull, "disk-full"),
         (Self::DiskSlow, "disk-slow"),
@@ -206,7 +208,7 @@ impl ProblemKind {
         match self {
             Self::BackupTargetOnFleetHost | Self::BackupTargetUnusable => Self::AccountBackupMissing,
             Self::CellFull => Self::HeadroomLow,
-            Self::HostsDiffer => Self::BuildsDiffer,
+            Self::DeclarationDiffers | Self::HostsDiffer => Self::BuildsDiffer,
             Self::IndexDamaged => Self::NodeDown,
             Self::RequestsFailing => Self::ProbesFailing,
             Self::SecretsNeedAttention => Self::CertificateExpires,

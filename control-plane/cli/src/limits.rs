@@ -122,3 +122,8 @@ pub const CONTROLLER_RETRY_PAUSE_MAX: Duration = Duration::from_secs(30);
 pub const CONTROLLER_STOP_TIMEOUT: Duration = Duration::from_secs(30);
 /// How often the controller checks whether a rotation or a new backup target has outdated the recovery file.
 pub const RECOVERY_FILE_SAVE_INTERVAL: Duration = Duration::from_secs(60);
+
+/// The memory of the password hash under which a declared secret is recorded. One hash takes about 10 ms.
+pub const SECRET_DIGEST_MEMORY_KIB: u32 = 12 << 10;
+/// How often a server or a pod compares the fleet with its declarations, to keep the health report current.
+pub const DECLARATION_CHECK_INTERVAL: Duration = Duration::from_secs(600);

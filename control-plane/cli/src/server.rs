@@ -24,9 +24,12 @@ pub struct ServerOptions {
     /// Accept clients from other machines at the default addresses.
     #[arg(long, env = "BULKHEAD_PUBLIC")]
     pub public: bool,
-    /// Fleet file to apply at each start, as with `bulkhead apply`.
+    /// Fleet file whose changes are applied at each start, as with `bulkhead apply`.
     #[arg(long, env = "BULKHEAD_FILE")]
     pub file: Option<PathBuf>,
+    /// At this start, let the fleet file and the default buckets overwrite what was changed by hand.
+    #[arg(long)]
+    pub overwrite: bool,
     /// Permanent address at which hosts that join reach this server.
     #[arg(long, env = "BULKHEAD_FLEET_ADDRESS", value_name = "IP")]
     pub fleet_address: Option<IpAddr>,

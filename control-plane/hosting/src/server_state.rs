@@ -20,11 +20,23 @@ pub struct ServerState {
     /// False until the first start has created the root account. No client has been served before then.
     pub is_set_up: bool,
     pub addresses: InternalAddresses,
+    /// True until the declarations of the first start have been applied.
+    #[serde(default)]
+    pub is_first_start: bool,
+    /// Whether the last start had `--file`.
+    #[serde(default)]
+    pub has_fleet_file: bool,
+    /// Present until the server has converted it.
+    #[serde(flatten)]
+    pub earlier_variables: Option<EarlierVariables>,
+}
+
+/// What release 0.1.0 had applied of the server's variables.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct EarlierVariables {
     /// The ids of the root keys that the server may have created.
     pub root_key_ids: BTreeSet<AccessKeyId>,
-    /// A keyed hash of the root credentials that were last applied. `None` while a change is incomplete.
-    pub root_credentials_digest: Option<String>,
-    /// The anonymous access that was last applied to each default bucket. `None` while a change is incomplete.
+    /// The anonymous access of each default bucket. `None` if a change was incomplete.
     pub bucket_access: BTreeMap<String, Option<AnonymousAccess>>,
 }
 
@@ -52,13 +64,7 @@ pub enum AnonymousAccess {
 
 impl ServerState {
     pub fn new(addresses: InternalAddresses) -> Self {
-        Self {
-            is_set_up: false,
-            addresses,
-            root_key_ids: BTreeSet::new(),
-            root_credentials_digest: None,
-            bucket_access: BTreeMap::new(),
-        }
+        Self { is_set_up: false, addresses, is_first_start: true, has_fleet_file: false, earlier_variables: None }
     }
 
     /// Returns whether `dir` is the data directory of a standalone server.

@@ -117,37 +117,20 @@ pub const READ_RESOURCES: Endpoint<ResourceSelection, AccountResources, 1> = End
     "List the account's buckets, and get the settings of some buckets and the inline policies of some users.",
 )
 .require_admin();
-pub const CHANGE_RESOURCE: Endpoint<ResourceChange, (), 1> =
-    Endpoint::post("/v1/accounts/{account}/resources", "Create a bucket, change its settings, or set a user's policy.")
-        .require_admin()
-        .with_status(204);
-pub const SHOW_WITHDRAWN: Endpoint<(), WithdrawnResources, 1> = Endpoint::get(
-    "/v1/accounts/{account}/resources/withdrawn",
-    "List the account's withdrawn regions, and the recorded names of its users and keys.",
-)
-.require_admin();
-pub const RECORD_USER_NAMES: Endpoint<Vec<String>, (), 1> = Endpoint::post(
-    "/v1/accounts/{account}/resources/user-names",
-    "Record the names of these users, so that they are still known after the users are deleted.",
+pub const CHANGE_RESOURCE: Endpoint<ResourceChange, (), 1> = Endpoint::post(
+    "/v1/accounts/{account}/resources",
+    "Create a bucket, change its settings, or change a user's access.",
 )
 .require_admin()
 .with_status(204);
-pub const RECORD_KEY_IDS: Endpoint<Vec<AccessKeyId>, (), 1> = Endpoint::post(
-    "/v1/accounts/{account}/resources/key-ids",
-    "Record the ids of these custom keys, so that they are still known after the keys are deleted.",
-)
-.require_admin()
-.with_status(204);
+pub const SHOW_WITHDRAWN: Endpoint<(), WithdrawnResources, 1> =
+    Endpoint::get("/v1/accounts/{account}/resources/withdrawn", "List the account's withdrawn regions.")
+        .require_admin();
 
-/// The regions, users and keys of an account that an outdated fleet file must not bring back.
+/// The regions of an account that a fleet file must not bring back.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct WithdrawnResources {
     pub regions: Vec<String>,
-    /// The names of users that the account has or once had, in lower case.
-    pub recorded_users: Vec<String>,
-    /// The ids of custom keys that the account has or once had.
-    #[serde(default)]
-    pub recorded_keys: Vec<String>,
 }
 
 /// The maximum number of buckets, and of users, in a [`ResourceSelection`].
@@ -242,5 +225,14 @@ pub enum ResourceChange {
         user: String,
         name: String,
         policy: String,
+    },
+    DeleteUserPolicy {
+        user: String,
+        name: String,
+    },
+    SetUserKeyDisabled {
+        user: String,
+        key: AccessKeyId,
+        disabled: bool,
     },
 }

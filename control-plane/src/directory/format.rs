@@ -54,8 +54,10 @@ pub const V12: u8 = 12;
 /// Added restrictions, the bucket names that stay reserved for written-off accounts, cells that share hosts, the
 /// replacement of hosts, the configuration of hosts, and the standalone cell.
 pub const V13: u8 = 13;
+/// Added the records of declarations.
+pub const V14: u8 = 14;
 /// The newest format that this build reads.
-pub const NEWEST: u8 = V13;
+pub const NEWEST: u8 = V14;
 
 records! {
     V1;

@@ -26,6 +26,7 @@ use crate::{
         self,
         apply::{lifecycle, replacements},
     },
+    declarations::{self, command::DeclarationCommand},
     directory::{
         apply::{enrolled_keys, generation, idempotent_requests, operations, tombstones},
         change_set::{ApplyError, ApplyResult, ChangeSet},
@@ -121,6 +122,7 @@ impl StateMachine for DirectoryMachine {
                 decode_and_apply(format_version, view, command, apply_disaster_recovery_command)
             }
             AcmeCommand::TAG => decode_and_apply(format_version, view, command, acme::apply::compare_and_swap),
+            DeclarationCommand::TAG => decode_and_apply(format_version, view, command, declarations::apply::run),
             WorkerCommand::TAG => {
                 decode_and_apply(format_version, view, command, crate::transfers::workers::apply::run)
             }

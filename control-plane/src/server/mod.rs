@@ -10,7 +10,7 @@ mod tests;
 use crate::{
     access, accounts, acme, audit_backup, buckets, cell_recovery, cells,
     context::Context,
-    delegations, host_config, hosts,
+    declarations, delegations, host_config, hosts,
     http::{
         access::{Authenticator, ConfiguredTokens},
         account_names,
@@ -36,6 +36,7 @@ const ROUTE_MODULES: &[fn(Routes) -> Routes] = &[
     backups::api::routes,
     buckets::api::routes,
     cells::api::routes,
+    declarations::api::routes,
     delegations::api::routes,
     host_config::api::routes,
     hosts::api::routes,

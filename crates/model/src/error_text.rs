@@ -19,9 +19,11 @@ pub const COPY_CHANGED_MESSAGE: &str = "another transfer has changed the copy";
 pub const TICKET_REVOKED_MESSAGE: &str = "the ticket was revoked because a newer job has begun";
 /// A cell's response to a request that gives an access key a secret from before `account rekey`.
 pub const REVOKED_SECRET_MESSAGE: &str = "A rekey of the account has revoked this secret. Choose a new one.";
+/// A cell's response to a declaration of a secret that somebody has taken out of use.
+pub const WITHDRAWN_SECRET_MESSAGE: &str = "This secret was revoked or replaced by hand. Choose a new one.";
 
 pub fn is_revoked_secret(message: &str) -> bool {
-    message.contains(REVOKED_SECRET_MESSAGE.trim_end_matches('.'))
+    [REVOKED_SECRET_MESSAGE, WITHDRAWN_SECRET_MESSAGE].iter().any(|text| message.contains(text.trim_end_matches('.')))
 }
 
 /// Whether another S3 service's `400` for a plain GET says that the object needs its owner's key (SSE-C). Services have

@@ -206,7 +206,7 @@ def test_fleet_file_changes_a_secret_but_brings_back_no_deleted_key(fleet, tmp_p
     fleet.run("user", "key", "delete", account_id, "app", "declared-app", "--yes")
     changed = apply(NEW)
     assert changed["changes"] == ["account chosen-file: change access key declared root"]
-    assert any("declared-app no longer exists" in warning for warning in changed["warnings"])
+    assert changed["differences"] == ["account chosen-file: access key declared-app does not exist"]
     fleet.choose_endpoint(created["accounts"][0]["cell"])
     wait("the new secret", signer(fleet, account_id, "declared root", NEW).s3.list_buckets)
 

@@ -91,6 +91,36 @@ def test_the_undo_log_follows_its_account_until_a_forced_failover(fleet):
     assert "is outside the undo log" in fleet.fails("account", "rewind", account.id, "--at", first, "--yes")
 
 
+@pytest.mark.release
+def test_erasures_and_the_days_of_buckets_hold_through_moves_and_failovers(fleet):
+    account = fleet.account("tenant")
+    wait("the undo log", lambda: fleet.json("account", "undo-log", account.id)["days"] == 7)
+    account.bucket("plain")
+    account.bucket("scratch")
+    old, then = account.fill("plain", 2, size=20_000), moment()
+    new = account.fill("plain", 2, size=20_000)
+
+    # The first cell keeps its log for the move back.
+    fleet.run("account", "move", account.id, "--to", account.other_cell(), *WAIT)
+    fleet.run("account", "erase-history", account.id, "--bucket", "plain", "--key", "k0", "--yes")
+    fleet.run("account", "undo-log", account.id, "--bucket", "scratch", "--days", 0, "--yes")
+    fleet.run("account", "moves", "undo", account.id, *WAIT)
+    assert [read(account.s3, alias("plain", then), key) for key in old] == ["InvalidRequest", old["k1"]]
+    wait("the deletion", lambda: fleet.json("account", "undo-log", account.id)["bytes"] == 20_000)
+
+    fleet.standby(account)
+    fleet.run("account", "failover", account.id, "--yes", *WAIT)
+    assert "its history was erased" in fleet.fails("account", "rewind", account.id, "--at", then, "--yes")
+    account.assert_holds("plain", {"k0": new["k0"], "k1": old["k1"]})
+
+    wait("the standby", lambda: fleet.json("account", "standby"))
+    fleet.caught_up()
+    fleet.nodes("kill", account.cell())
+    fleet.run("account", "failover", account.id, "--force", "--yes", *WAIT)
+    buckets = fleet.json("account", "undo-log", account.id)["buckets"]
+    assert {status["bucket"]: status["days"] for status in buckets}["scratch"] == 0
+
+
 def test_a_move_to_a_cell_with_fewer_undo_days_waits_and_says_why(fleet):
     account = fleet.account("tenant")
     wait("the undo log", lambda: fleet.json("account", "undo-log", account.id)["days"] == 7)

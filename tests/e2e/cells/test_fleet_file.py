@@ -59,7 +59,7 @@ def write(fleet):
     return write_file
 
 
-def test_file_is_applied_once_and_omissions_change_nothing(fleet, write):
+def test_file_is_applied_once_and_absent_sections_change_nothing(fleet, write):
     file = write(TEAM + OTHER_SECTIONS)
     planned = fleet.json("apply", file, "--dry-run")["changes"]
     assert "team@example.org" not in fleet.run("account", "list").stdout
@@ -77,7 +77,7 @@ def test_file_is_applied_once_and_omissions_change_nothing(fleet, write):
     assert "declared-records" in exported and team.key["secret_access_key"] not in exported
     assert 'quota = { bytes = "3MiB" }' in exported
     windows_text = "\ufeff" + (TEAM + OTHER_SECTIONS).replace("\n", "\r\n")
-    for text in (windows_text, exported, "", '[accounts.team]\nemail = "team@example.org"'):
+    for text in (windows_text, exported, "", OTHER_SECTIONS):
         assert fleet.json("apply", write(text))["changes"] == [], text
 
     fleet.run("user", "key", "delete", team.id, "reader", reader.key["access_key_id"], "--yes")
@@ -115,13 +115,14 @@ def test_outdated_file_restores_no_deleted_user_or_withdrawn_region(fleet, write
 
     report = fleet.json("apply", write(account + "users.gone = {}\nusers.new = {}"))
     assert [user["UserName"] for user in iam.list_users()["Users"]] == ["new"]
-    assert any("bulkhead user create team@example.org gone" in warning for warning in report["warnings"])
+    assert report["differences"] == ["account team: user gone does not exist"]
 
     fleet.run("cell", "stamp", "--name", "c3", "--blueprint", "dev", "--region", FAR)
     file = write(account + f'regions = ["{NEAR}", "{FAR}"]')
     fleet.run("apply", file)
     fleet.run("account", "regions", team.id, NEAR)
-    assert "bulkhead account regions" in fleet.fails("apply", file)
+    assert "account team: the list of regions is not as declared" in fleet.json("apply", file)["differences"]
+    assert "bulkhead account regions" in fleet.fails("apply", file, "--overwrite")
 
 
 def test_unusable_backup_target_fails_every_run(fleet, write):

@@ -97,14 +97,14 @@ def assert_denied(s3, call, **arguments):
     assert status == 403, f"{call}: {status}"
 
 
-def spawn_server(server, *options):
+def spawn_server(server, *options, variables=ROOT_VARIABLES):
     READY_FILE.unlink(missing_ok=True)
     options += ("--address", f"{server.address}:9000", "--ready-file", READY_FILE)
-    return server.spawn("bulkhead", "server", server.data, *options, variables=ROOT_VARIABLES)
+    return server.spawn("bulkhead", "server", server.data, *options, variables=variables)
 
 
-def start_server(server, *options):
-    process = spawn_server(server, *options)
+def start_server(server, *options, variables=ROOT_VARIABLES):
+    process = spawn_server(server, *options, variables=variables)
     wait("the server to be ready", lambda: READY_FILE.exists() or process.poll() is not None)
     assert process.poll() is None
     return process
@@ -146,6 +146,14 @@ def lose_control_plane_data(server, earlier_copy):
     server.refuses("has moved", "control-plane", "recover", "--from-cells")
 
 
+def change_root_password(server, root, old, new):
+    """Starts the server with a new password, and returns its process."""
+    process = start_server(server, variables=ROOT_VARIABLES | {"MINIO_ROOT_PASSWORD": new})
+    wait("the new root password", Account(server, root.key | {"secret_access_key": new}).s3.list_buckets)
+    assert_denied(Account(server, root.key | {"secret_access_key": old}).s3, "list_buckets")
+    return process
+
+
 def start_backups(server):
     """Backs up to a directory that all machines share. The key is in the server's data directory."""
     (DIRECTORY / "backups").mkdir()
@@ -182,7 +190,8 @@ def grow(server, hosts):
     stop_server(process)
     assert_outdated_copy_stops(server, copy)
     lose_control_plane_data(server, copy)
-    process = start_server(server)
+    stop_server(change_root_password(server, tenant.root, ROOT_PASSWORD, "another-password"))
+    process = change_root_password(server, tenant.root, "another-password", ROOT_PASSWORD)
     assert not (server.disk / "control-plane").exists()
 
     with repeating(tenant.write):

@@ -147,17 +147,18 @@ def test_fleet_file_is_applied_without_logging_keys(server, scratch):
     assert Path(server.data, "generated-keys.txt").read_text() == keys
 
 
-def test_change_that_a_failed_start_began_is_undone_by_the_next(server):
+def test_list_of_buckets_that_was_applied_in_part_is_reported_and_can_be_undone(server):
     restart(server, MINIO_DEFAULT_BUCKETS="photos")
     server.account("other").bucket("taken")
-    assert server.stop() == 0
 
     # The policy of the first bucket is set, and the second bucket cannot be created.
-    assert "cannot set up" in server.refuses_to_start(
-        variables=ROOT_VARIABLES | {"MINIO_DEFAULT_BUCKETS": "photos:public,taken"}
-    )
-    server.start(variables=ROOT_VARIABLES | {"MINIO_DEFAULT_BUCKETS": "photos"})
+    restart(server, MINIO_DEFAULT_BUCKETS="photos:public,taken")
+    assert anonymous_status(server, "/photos") == 200
+    assert "this name is taken" in server.fails("health")
+
+    restart(server, MINIO_DEFAULT_BUCKETS="photos")
     assert anonymous_status(server, "/photos") == 403
+    server.run("health")
 
 
 def test_restart_finds_other_internal_ports(server):

@@ -124,7 +124,7 @@ def test_fleet_file_cannot_bring_back_a_secret_after_a_rekey(fleet, scratch):
     [new_key] = fleet.json("account", "rekey", "team@example.org", "--yes")["keys"]
     key = fleet.json("account", "show", "team@example.org") | new_key
 
-    assert "has revoked the one in the file" in fleet.run("apply", fleet_file).output
+    assert "secret of access key team-key was revoked" in fleet.run("apply", fleet_file).output
     assert "revoked" in fleet.fails("key", "create", key["account_id"], "--key-id", "other-key", "--secret-file", secret_file)
     assert error(Account(fleet, key | {"secret_access_key": "the-stolen-secret"}).s3.list_buckets) == "SignatureDoesNotMatch"
 
@@ -154,8 +154,8 @@ def test_rekey_revokes_secrets_that_no_key_has_any_more(fleet, scratch):
     fleet.run("account", "move", account.id, "--to", "c2" if account.cell() == "c1" else "c1")
 
     for secret in old_secrets:
-        assert "has revoked the one in the file" in apply(secret)
-        assert "has revoked its secret" in apply(secret, "users.other.keys.other-key")
+        assert "secret of access key team-key was revoked" in apply(secret)
+        assert "secret of access key other-key was revoked" in apply(secret, "users.other.keys.other-key")
         assert "revoked" in fleet.fails("user", "key", "create", account.id, "app", "--key-id", "app-key", "--secret-file", secret_file)
 
     assert "revoked" not in apply(new_key["secret_access_key"])

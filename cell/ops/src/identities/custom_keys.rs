@@ -4,13 +4,12 @@
 //! not evaluate the caller's policies, so a tenant's request must be authorised first. They do prevent a restricted or
 //! expiring key from obtaining a less limited one.
 
-use super::{IdentityEdit, IdentityError, policies::check_identity_policy};
+use super::{IdentityEdit, IdentityError, policies::check_identity_policy, secret_history::SecretEvent};
 use crate::{Caller, NodeContext, OpError, control_plane_client::ClaimError};
 use bulkhead_cell_index::{
-    cell_key::{CellKey, key_secret_fingerprint},
+    cell_key::CellKey,
     format::V15,
     identity::{AccountConfigChange, CustomKeyDetails, IdentityKind, UserAccessKey},
-    restrictions, secrets,
     view::IndexView,
 };
 use bulkhead_cell_limits::{CUSTOM_KEYS_PER_ACCOUNT_MAX, CUSTOM_KEYS_PER_USER_MAX};
@@ -20,8 +19,6 @@ use bulkhead_model::{
         custom_keys::{ClaimKeyId, CustomKey, KeyOutcome, SavedKey, SecretAccessKey, SetKey},
         import,
     },
-    error_text::REVOKED_SECRET_MESSAGE,
-    restrictions::{Restriction, SecretFilter},
 };
 
 /// On whose behalf a custom key is changed.
@@ -93,8 +90,15 @@ pub fn is_import_key(key: &UserAccessKey) -> bool {
         && key.custom.as_ref().is_some_and(|custom| custom.id.as_str().starts_with(import::KEY_ID_PREFIX))
 }
 
+/// Whether the key is a root key that only an operator may change. An operator also creates the service accounts that
+/// are imported from MinIO, but they belong to the tenant.
+pub fn is_managed_by_operator(key: &UserAccessKey) -> bool {
+    let description = key.custom.as_ref().and_then(|custom| custom.description.as_deref());
+    is_operators_root_key(key) && !description.is_some_and(import::has_key_mark)
+}
+
 fn check_may_change(key: &UserAccessKey, manager: KeyManager) -> Result<(), OpError> {
-    if manager == KeyManager::Tenant && is_operators_root_key(key) {
+    if manager == KeyManager::Tenant && is_managed_by_operator(key) {
         let message = "This root key was created by an operator, and is managed with `bulkhead key`.";
         return Err(OpError::AccessDenied(Some(message.into())));
     }
@@ -165,7 +169,7 @@ impl IdentityEdit<'_> {
         let existing = self.custom_key_record(id.as_str())?.filter(|(old_id, old)| *old.public_id(old_id) == id);
         let present_secret = existing.as_ref().map(|(old_id, _)| self.secret_of(old_id, cell_key)).transpose()?;
         if let Some(secret) = chosen_secret.as_ref().filter(|_| chosen_secret != present_secret) {
-            self.check_not_revoked(secret, cell_key)?;
+            self.check_new_secret(secret, request.is_declared, cell_key)?;
         }
 
         let mut record = self.new_custom_key_record(request, id.clone(), manager)?;
@@ -221,41 +225,39 @@ impl IdentityEdit<'_> {
         // Claim the id even if nothing changes, which also repairs a missing claim.
         self.key_ids_to_claim.push(id);
         if outcome != KeyOutcome::Unchanged {
+            self.keys_with_successor.extend(replaced_id.clone());
             self.changes.extend(replaced_id.map(|key_id| AccountConfigChange::AccessKey { key_id, value: None }));
             let credential = cell_key.encrypt_secret(self.rng, self.account, &stored_id, &secret);
             self.changes.push(AccountConfigChange::AccessKey { key_id: stored_id, value: Some((credential, record)) });
             request.policy.as_deref().map_or(Ok(()), |policy| self.record_session_policy(policy))?;
-            // Tenants can generate any number of secrets, which would fill the record.
-            if manager == KeyManager::Operator || request.secret_access_key.is_some() {
-                self.record_secrets(present_secret.iter().chain([&secret]), cell_key)?;
-            }
+            self.record_change_of_secret(request, manager, &key, present_secret.as_deref(), &secret, cell_key)?;
         }
 
         let secret_access_key = (secret == generated_secret).then_some(SecretAccessKey(secret));
         Ok(SavedKey { key, outcome, secret_access_key })
     }
 
-    fn check_not_revoked(&self, secret: &str, cell_key: &CellKey) -> Result<(), OpError> {
-        let view = self.view.reader();
-        let fingerprint = key_secret_fingerprint(&cell_key.account_secret(view, self.account)?, secret);
-        if restrictions::load(view, self.account)?.is_secret_revoked(fingerprint) {
-            return Err(invalid(REVOKED_SECRET_MESSAGE.into()));
-        }
-        Ok(())
-    }
-
-    /// Remembers secrets, so that the next rekey revokes them even if no key has them any more.
-    fn record_secrets<'s>(
+    fn record_change_of_secret(
         &mut self,
-        key_secrets: impl Iterator<Item = &'s String>,
+        request: &SetKey,
+        manager: KeyManager,
+        key: &CustomKey,
+        old_secret: Option<&str>,
+        new_secret: &str,
         cell_key: &CellKey,
     ) -> Result<(), OpError> {
-        let account_secret = cell_key.account_secret(self.view.reader(), self.account)?;
-        let rekey = secrets::latest_rekey(self.view.reader(), self.account)?;
-        let filters = key_secrets
-            .map(|secret| SecretFilter::new(key_secret_fingerprint(&account_secret, secret), rekey.as_ref()));
-        self.changes.push(AccountConfigChange::AddRestrictions(filters.map(Restriction::UsedKeySecrets).collect()));
-        Ok(())
+        // Tenants can generate any number of secrets, which would fill the history.
+        let is_recorded = manager == KeyManager::Operator || request.secret_access_key.is_some();
+        for secret in old_secret.into_iter().chain([new_secret]).filter(|_| is_recorded) {
+            self.record_secret(SecretEvent::Used, secret, cell_key)?;
+            if request.is_declared {
+                self.record_secret(SecretEvent::Declared, secret, cell_key)?;
+            }
+        }
+
+        // The secret of a disabled key was revoked before a declaration replaced it.
+        let is_withdrawn = |old_secret: &&str| *old_secret != new_secret && (!request.is_declared || key.disabled);
+        old_secret.filter(is_withdrawn).map_or(Ok(()), |old_secret| self.record_withdrawal(old_secret, cell_key))
     }
 
     /// Returns the details that make `record` a custom key with a generated id.
@@ -306,7 +308,7 @@ impl IdentityEdit<'_> {
         Ok(self.identity(IdentityKind::User, user)?.name)
     }
 
-    fn secret_of(&self, stored_id: &AccessKeyId, cell_key: &CellKey) -> Result<String, OpError> {
+    pub(super) fn secret_of(&self, stored_id: &AccessKeyId, cell_key: &CellKey) -> Result<String, OpError> {
         let credential = self.view.credential(stored_id)?;
         let secret = credential.and_then(|credential| cell_key.decrypt_secret(stored_id, &credential).ok());
         secret.ok_or_else(|| OpError::Internal(format!("the secret of access key {stored_id} cannot be decrypted")))
@@ -368,7 +370,9 @@ impl IdentityEdit<'_> {
 fn keep_origin(record: &mut UserAccessKey, old: &UserAccessKey) {
     record.created_at = old.created_at;
     if let Some((new_details, old_details)) = record.custom.as_mut().zip(old.custom.as_ref()) {
-        new_details.is_from_operator = old_details.is_from_operator;
+        // An imported key must stay the tenant's if the tenant removes the mark from its description.
+        let is_taken_over = !new_details.is_from_operator && is_operators_root_key(old) && !is_managed_by_operator(old);
+        new_details.is_from_operator = old_details.is_from_operator && !is_taken_over;
         new_details.has_inherited_secret = old_details.has_inherited_secret;
     }
 }

@@ -9,6 +9,7 @@ pub mod aws_managed;
 pub mod custom_keys;
 mod policies;
 pub mod providers;
+mod secret_history;
 pub mod sessions;
 pub mod special_sessions;
 mod users_groups_roles;
@@ -78,6 +79,10 @@ pub struct IdentityEdit<'v> {
     bound_key: Option<&'v BoundKey>,
     /// The ids of custom keys that must be claimed at the control plane before the changes are committed.
     key_ids_to_claim: Vec<AccessKeyId>,
+    /// The stored ids of deleted keys that this edit stores again under a new id.
+    keys_with_successor: Vec<AccessKeyId>,
+    /// The entries that this edit adds to the [history of secrets](secret_history).
+    secret_history: Vec<Restriction>,
     pub(super) rng: &'v Rng,
     /// Whether this is a retry of a request that was already executed. If so, its creations and deletions have already
     /// taken effect, and no changes are applied again.
@@ -118,6 +123,8 @@ pub async fn commit_edit<T>(
                 has_key_policy: caller.has_key_policy(),
                 bound_key: caller.requester.caller_policies.bound_key.as_deref(),
                 key_ids_to_claim: Vec::new(),
+                keys_with_successor: Vec::new(),
+                secret_history: Vec::new(),
                 rng: &node.env.rng,
                 was_already_executed,
                 request_id: caller.request_id.0,
@@ -133,6 +140,7 @@ pub async fn commit_edit<T>(
                 continue;
             }
 
+            edit.finish_secret_history(&node.cell_key)?;
             blocked_sources::update_blocked_sources(node, caller, &mut edit)?;
             let account = edit.account;
             let changes = edit.changes;

@@ -1,23 +1,25 @@
 //! Plans accounts with their quotas, limits, regions and standbys. An account is identified by its email address.
 
 use super::{
+    buckets,
+    current_account::CurrentAccount,
     keys,
-    plan::{AccountChange, AccountKey, Action, Plan},
-    resources,
-    schema::{self, FleetFile},
+    plan::{AccountChange, AccountKey},
+    planner::{Planner, Presence},
+    schema::{self, FleetFile, Reference},
     source::{Source, child},
+    users,
+    withdrawals::{self, MARK_PREFIX},
 };
-use crate::{
-    CliError, Connection,
-    account_limits::quota_text,
-    amount,
-    endpoints::{accounts, standbys},
-};
-use bulkhead_api::{Account, Cell, CreateAccount, StandbyState};
+use crate::{CliError, account_limits::quota_text, amount};
+use bulkhead_api::{Account, Cell, CreateAccount};
 use bulkhead_control_plane::directory::rules::account::{check_email, check_name};
 use bulkhead_model::{
-    AccountLimits, LimitKind,
-    api::control_plane::{AccountState, Quota, Reservation, ResourceKind},
+    AccountId, AccountLimits, LimitKind,
+    api::{
+        control_plane::{Quota, Reservation, ResourceKind},
+        declarations::Merge,
+    },
 };
 use std::collections::BTreeSet;
 use toml::Value;
@@ -28,6 +30,14 @@ pub struct DeclaredAccount<'a> {
     /// The name of the table.
     pub label: &'a str,
     pub table: &'a schema::Account,
+}
+
+/// Decides about an amount from its name, its declared value and its current value.
+trait ShouldSet: FnMut(&str, Option<u64>, Option<u64>) -> bool {}
+impl<F: FnMut(&str, Option<u64>, Option<u64>) -> bool> ShouldSet for F {}
+
+fn set_all(_name: &str, _declared: Option<u64>, _current: Option<u64>) -> bool {
+    true
 }
 
 /// Returns the file's accounts, after checking everything that does not depend on the fleet.
@@ -46,9 +56,10 @@ pub fn parse<'a>(source: &'a Source, file: &'a FleetFile) -> Result<Vec<Declared
             return Err(account.error(&["regions"], "an account needs at least one region"));
         }
 
-        account.quota(Quota::default())?;
-        account.limits(AccountLimits::default())?;
-        resources::validate(&account)?;
+        account.quota(Quota::default(), set_all)?;
+        account.limits(AccountLimits::default(), set_all)?;
+        users::validate(&account)?;
+        buckets::validate(&account)?;
         keys::validate(&account, &mut key_ids)?;
         accounts.push(account);
     }
@@ -65,13 +76,20 @@ impl DeclaredAccount<'_> {
         self.source.error(&child(&["accounts", self.label], keys), reason)
     }
 
-    fn add_action(&self, plan: &mut Plan, keys: &[&str], description: &str, action: Action) {
-        let position = self.source.position(&child(&["accounts", self.label], keys));
-        plan.add(position, format!("account {}: {description}", self.label), action);
-    }
+    pub fn read_policy(&self, keys: &[&str], value: &Value) -> Result<String, CliError> {
+        let text = match (value.as_str(), Reference::from_value(value)) {
+            (Some(text), _) => text.to_owned(),
+            (None, Some(reference)) => self.source.content(&child(&["accounts", self.label], keys), &reference)?,
+            (None, None) => return Err(self.error(keys, r#"expected JSON in a string, or { file = "PATH" }"#)),
+        };
 
-    pub fn add(&self, plan: &mut Plan, keys: &[&str], description: &str, key: &AccountKey, change: AccountChange) {
-        self.add_action(plan, keys, description, Action::ChangeAccount(key.clone(), change));
+        match serde_json::from_str::<serde_json::Value>(&text) {
+            Ok(policy) if policy["Statement"].is_object() || policy["Statement"][0].is_object() => {
+                Ok(text.trim().to_owned())
+            }
+            Ok(_) => Err(self.error(keys, "the policy has no Statement")),
+            Err(error) => Err(self.error(keys, format!("the policy is not valid JSON: {error} of the policy"))),
+        }
     }
 
     /// Parses a number such as 1000 or "500GiB". Returns `None` for the word `unset`.
@@ -83,8 +101,8 @@ impl DeclaredAccount<'_> {
         amount::parse(&text).map(Some).map_err(|reason| self.error(keys, format!("{reason}, or \"{unset}\"")))
     }
 
-    /// Returns `quota` with the file's values.
-    fn quota(&self, mut quota: Quota) -> Result<Quota, CliError> {
+    /// Returns `quota` with those of the file's values that `should_set` selects.
+    fn quota(&self, mut quota: Quota, mut should_set: impl ShouldSet) -> Result<Quota, CliError> {
         for (name, value) in self.table.quota.iter() {
             let keys = ["quota", name.as_str()];
             let field = match name.as_str() {
@@ -93,78 +111,33 @@ impl DeclaredAccount<'_> {
                 "buckets" => &mut quota.buckets,
                 _ => return Err(self.error(&keys, "no such quota; expected bytes, objects or buckets")),
             };
-            *field = self.amount(&keys, value, "none")?;
+            let amount = self.amount(&keys, value, "none")?;
+            if should_set(&keys.join("."), amount, *field) {
+                *field = amount;
+            }
             quota.validate().map_err(|reason| self.error(&keys, reason))?;
         }
         Ok(quota)
     }
 
-    /// Returns `limits` with the file's values.
-    fn limits(&self, mut limits: AccountLimits) -> Result<AccountLimits, CliError> {
+    /// Like [`Self::quota`].
+    fn limits(&self, mut limits: AccountLimits, mut should_set: impl ShouldSet) -> Result<AccountLimits, CliError> {
         for (name, value) in self.table.limits.iter() {
             let keys = ["limits", name.as_str()];
             let Some(limit) = LimitKind::ALL.into_iter().find(|limit| limit.name() == name.as_str()) else {
                 let names = LimitKind::ALL.map(LimitKind::name).join(", ");
                 return Err(self.error(&keys, format!("no such limit; expected one of {names}")));
             };
-            limits.set(limit, self.amount(&keys, value, "default")?);
+            let amount = self.amount(&keys, value, "default")?;
+            if should_set(&keys.join("."), amount, limits.get(limit)) {
+                limits.set(limit, amount);
+            }
             limits.validate().map_err(|error| self.error(&keys, error))?;
         }
         Ok(limits)
     }
 
-    pub async fn plan(
-        &self,
-        api: &Connection,
-        existing: &[Account],
-        cells: &[Cell],
-        plan: &mut Plan,
-    ) -> Result<(), CliError> {
-        let email = self.table.email.to_lowercase();
-        let current = existing.iter().find(|account| account.email.to_lowercase() == email);
-        match current.map(|account| account.state) {
-            None | Some(AccountState::Active | AccountState::Suspended) => {}
-            Some(AccountState::Creating) => {
-                return Err(self.error(&[], "an earlier attempt to create it is not finished; retry in two minutes"));
-            }
-            Some(AccountState::Deleting | AccountState::Deleted | AccountState::Purging) => {
-                plan.warnings.push(format!(
-                    "account {} is deleted, and was skipped. Remove it from the file, or it will be created again, \
-                     empty, after it has been purged.",
-                    self.label
-                ));
-                return Ok(());
-            }
-        }
-
-        self.check_regions(current, cells)?;
-        let Some(current) = current else {
-            let key = self.plan_creation(existing, plan)?;
-            self.plan_standbys(&key, &[], plan);
-            return resources::plan(api, self, &key, plan).await;
-        };
-
-        self.check_no_region_is_withdrawn(api, current).await?;
-        let key = AccountKey::Existing(current.account_id);
-        self.plan_update(current, &key, plan)?;
-        if self.table.standbys.is_some() {
-            let mut copies = api.call(standbys::LIST_FOR_ACCOUNT.with_ids(&current.account_id)).await?;
-            copies.retain(|standby| standby.state != StandbyState::Deleting);
-
-            // After a failover, the account is served from the region of its former standby.
-            let mut regions: Vec<String> = copies.into_iter().map(|standby| standby.region).collect();
-            regions.extend(cells.iter().filter(|cell| cell.cell == current.cell).map(|cell| cell.region.clone()));
-            self.plan_standbys(&key, &regions, plan);
-        }
-
-        if current.state == AccountState::Suspended {
-            plan.warnings.push(format!("account {} stays suspended. Its buckets and users were skipped.", self.label));
-            return Ok(());
-        }
-        resources::plan(api, self, &key, plan).await
-    }
-
-    fn check_regions(&self, current: Option<&Account>, cells: &[Cell]) -> Result<(), CliError> {
+    pub fn check_regions(&self, current: Option<&Account>, cells: &[Cell]) -> Result<(), CliError> {
         let current_regions = current.map(|account| account.regions.clone()).unwrap_or_default();
         let is_known =
             |region: &String| current_regions.contains(region) || cells.iter().any(|cell| cell.region == *region);
@@ -181,27 +154,8 @@ impl DeclaredAccount<'_> {
         }
     }
 
-    async fn check_no_region_is_withdrawn(&self, api: &Connection, current: &Account) -> Result<(), CliError> {
-        let mut added_regions = self.table.regions.clone().unwrap_or_default();
-        added_regions.retain(|region| !current.regions.contains(region));
-        if added_regions.is_empty() {
-            return Ok(());
-        }
-
-        let withdrawn = api.call(accounts::SHOW_WITHDRAWN.with_ids(&current.account_id)).await?;
-        let Some(region) = added_regions.iter().find(|region| withdrawn.regions.contains(region)) else {
-            return Ok(());
-        };
-        let reason = format!(
-            "region {region} was withdrawn from this account; remove it from the file, or allow it again with \
-             `bulkhead account regions {} {} {region}`",
-            self.table.email,
-            current.regions.join(" ")
-        );
-        Err(self.error(&["regions"], reason))
-    }
-
-    fn plan_creation(&self, existing: &[Account], plan: &mut Plan) -> Result<AccountKey, CliError> {
+    /// Returns the request that creates the account.
+    pub fn creation(&self, existing: &[Account]) -> Result<CreateAccount, CliError> {
         if self.table.name.is_none()
             && let Some(other) = existing.iter().find(|account| account.display_name == self.label)
         {
@@ -220,78 +174,121 @@ impl DeclaredAccount<'_> {
 
         let is_unlimited = |name: &str| self.table.quota.get(name).and_then(Value::as_str) == Some("none");
         let resources = [("bytes", ResourceKind::Bytes), ("objects", ResourceKind::Objects)];
-        let request = CreateAccount {
+        Ok(CreateAccount {
             name: self.name().to_owned(),
             email: self.table.email.clone(),
-            limits: self.limits(AccountLimits::default())?,
-            quota: self.quota(Quota::default())?,
+            limits: self.limits(AccountLimits::default(), set_all)?,
+            quota: self.quota(Quota::default(), set_all)?,
             reserve: Reservation::default(),
             unlimited: resources.into_iter().filter(|(name, _)| is_unlimited(name)).map(|(_, kind)| kind).collect(),
             regions: home_regions,
             anti_affinity_group: self.table.apart.clone(),
             key: keys::first_root_key(self)?,
-        };
-        self.add_action(plan, &[], "create it, with an access key", Action::CreateAccount(Box::new(request)));
-
-        let key = AccountKey::New(self.table.email.clone());
-        if !standby_regions.is_empty() {
-            let description = format!("allow the regions {}", regions.join(", "));
-            self.add(plan, &["regions"], &description, &key, AccountChange::Regions(regions));
-        }
-        Ok(key)
+        })
     }
 
-    fn plan_update(&self, current: &Account, key: &AccountKey, plan: &mut Plan) -> Result<(), CliError> {
-        if current.display_name != self.name() {
-            let reason =
-                format!("this address belongs to the account {:?}, which cannot be renamed", current.display_name);
-            return Err(self.error(&["email"], reason));
-        }
-        if self.table.apart.is_some() && self.table.apart != current.anti_affinity_group {
-            return Err(self.error(&["apart"], "the group of an existing account cannot be changed"));
-        }
+    /// Returns a merge in which all items of the table have been declared.
+    pub fn declare_all(&self, id: AccountId) -> Result<Merge, CliError> {
+        let mut planner = Planner::new(self, AccountKey::Existing(id), Merge::default());
+        plan_settings(&mut planner, None, &CurrentAccount::default())?;
+        plan_resources(&mut planner, &CurrentAccount::default())?;
+        Ok(planner.merge)
+    }
+}
 
-        let quota = self.quota(current.quota)?;
-        if quota != current.quota {
-            let description = format!("set the quota to {} (was {})", quota_text(&quota), quota_text(&current.quota));
-            self.add(plan, &["quota"], &description, key, AccountChange::Quota(quota));
-        }
+/// Plans the quota, the limits, the regions and the standbys. `existing` is `None` for a new account.
+pub fn plan_settings(
+    planner: &mut Planner<'_>,
+    existing: Option<&Account>,
+    current: &CurrentAccount,
+) -> Result<(), CliError> {
+    let account = planner.account;
+    if let Some(existing) = existing.filter(|existing| existing.display_name != account.name()) {
+        let name = &existing.display_name;
+        planner.fail(&["email"], format!("this address belongs to the account {name:?}, which cannot be renamed"));
+    }
+    if existing
+        .is_some_and(|existing| account.table.apart.is_some() && account.table.apart != existing.anti_affinity_group)
+    {
+        planner.fail(&["apart"], "the group of an existing account cannot be changed");
+    }
 
-        let limits = self.limits(current.limits)?;
-        if limits != current.limits {
-            let format_limit =
-                |value: Option<u64>| value.map_or_else(|| "default".to_owned(), |value| value.to_string());
-            let changed_limits =
-                LimitKind::ALL.into_iter().filter(|limit| limits.get(*limit) != current.limits.get(*limit));
-            let parts: Vec<String> = changed_limits
-                .map(|limit| {
-                    let old_value = format_limit(current.limits.get(limit));
-                    format!("{limit} to {} (was {old_value})", format_limit(limits.get(limit)))
-                })
-                .collect();
-            self.add(
-                plan,
-                &["limits"],
-                &format!("set {}", parts.join(", ")),
-                key,
-                AccountChange::Limits(Box::new(limits)),
-            );
-        }
+    // A new account is created with its amounts, so they are only recorded.
+    let presence = if existing.is_some() { Presence::Existing } else { Presence::Missing };
+    let old_quota = existing.map(|existing| existing.quota).unwrap_or_default();
+    let quota =
+        account.quota(old_quota, |name: &str, new, old| planner.should_set(presence, name, name, &new, &old))?;
+    if quota != old_quota {
+        let description = format!("set the quota to {} (was {})", quota_text(&quota), quota_text(&old_quota));
+        planner.add(&["quota"], &description, AccountChange::Quota(quota));
+    }
 
-        if let Some(regions) = &self.table.regions
-            && BTreeSet::from_iter(regions) != BTreeSet::from_iter(&current.regions)
+    let old_limits = existing.map(|existing| existing.limits).unwrap_or_default();
+    let limits =
+        account.limits(old_limits, |name: &str, new, old| planner.should_set(presence, name, name, &new, &old))?;
+    if limits != old_limits {
+        planner.add(&["limits"], &describe_limits(limits, old_limits), AccountChange::Limits(Box::new(limits)));
+    }
+
+    plan_regions(planner, existing, current);
+    Ok(())
+}
+
+fn describe_limits(new: AccountLimits, old: AccountLimits) -> String {
+    let format_limit = |value: Option<u64>| value.map_or_else(|| "default".to_owned(), |value| value.to_string());
+    let changed_limits = LimitKind::ALL.into_iter().filter(|limit| new.get(*limit) != old.get(*limit));
+    let describe =
+        |limit| format!("{limit} to {} (was {})", format_limit(new.get(limit)), format_limit(old.get(limit)));
+    format!("set {}", Vec::from_iter(changed_limits.map(describe)).join(", "))
+}
+
+fn plan_regions(planner: &mut Planner<'_>, existing: Option<&Account>, current: &CurrentAccount) {
+    let table = planner.account.table;
+    let standbys = table.standbys.as_deref().unwrap_or_default();
+    if let Some(regions) = &table.regions {
+        // A new account is created without the regions of its standbys.
+        let mut old_regions = regions.clone();
+        old_regions.retain(|region| !standbys.contains(region));
+        let old_regions = existing.map_or(&old_regions, |existing| &existing.regions);
+
+        let declared = BTreeSet::from_iter(regions);
+        let subject = "the list of regions";
+        if planner.should_set(Presence::Existing, "regions", subject, &declared, &BTreeSet::from_iter(old_regions)) {
+            if let Some(region) = regions.iter().find(|region| current.withdrawn_regions.contains(region)) {
+                let command = format!("bulkhead account regions {} {} {region}", table.email, old_regions.join(" "));
+                let advice = format!("remove it from the file, or allow it again with `{command}`");
+                return planner
+                    .fail(&["regions"], format!("region {region} was withdrawn from this account; {advice}"));
+            }
+
+            let earlier = existing.map(|_| format!(" (was {})", old_regions.join(", "))).unwrap_or_default();
+            let description = format!("allow the regions {}{earlier}", regions.join(", "));
+            planner.add(&["regions"], &description, AccountChange::Regions(regions.clone()));
+        }
+    }
+
+    for region in standbys {
+        let exists = current.regions_with_copy.contains(region);
+        if planner.declare(&format!("standbys/{region}"), &format!("the standby in {region}"), exists) == Presence::New
         {
-            let description = format!("allow the regions {} (was {})", regions.join(", "), current.regions.join(", "));
-            self.add(plan, &["regions"], &description, key, AccountChange::Regions(regions.clone()));
-        }
-
-        Ok(())
-    }
-
-    fn plan_standbys(&self, key: &AccountKey, regions_with_copy: &[String], plan: &mut Plan) {
-        for region in self.table.standbys.iter().flatten().filter(|region| !regions_with_copy.contains(region)) {
             let description = format!("add a standby in {region}, which is copied in the background");
-            self.add(plan, &["standbys"], &description, key, AccountChange::AddStandby(region.clone()));
+            planner.add(&["standbys"], &description, AccountChange::AddStandby(region.clone()));
         }
     }
+}
+
+/// Plans users, keys and buckets, and takes away the access that the declaration no longer grants.
+pub fn plan_resources(planner: &mut Planner<'_>, current: &CurrentAccount) -> Result<(), CliError> {
+    // Users come first, because keys and policies refer to them.
+    let presences = users::plan(planner, current);
+    keys::plan(planner, current, &presences)?;
+    withdrawals::plan(planner, current);
+    users::plan_policies(planner, current, &presences)?;
+    buckets::plan(planner, current)?;
+
+    // Whatever else was omitted stays as it is, and counts as new if it is declared again.
+    for (item, _) in planner.merge.omitted("").into_iter().filter(|(item, _)| !item.starts_with(MARK_PREFIX)) {
+        planner.merge.settle(&item, None);
+    }
+    Ok(())
 }

@@ -1,5 +1,6 @@
 //! Sets the backup target, and fails unless the fleet can use it.
 
+use super::plan::Report;
 use crate::{CliError, Connection, endpoints::backups};
 use bulkhead_api::BackupTarget;
 
@@ -12,7 +13,7 @@ pub async fn set(
     api: &Connection,
     target: &BackupTarget,
     previous: Option<&BackupTarget>,
-    warnings: &mut Vec<String>,
+    report: &mut Report,
 ) -> Result<(), CliError> {
     let result = api.call_with_body(backups::SET_TARGET, target).await;
 
@@ -27,11 +28,12 @@ pub async fn set(
     }
 
     let overview = result?;
-    warnings.extend(overview.read_only_reason);
+    report.has_foreign_target = overview.read_only_reason.is_some();
+    report.warnings.extend(overview.read_only_reason);
     if let Some(problem) = overview.warnings.iter().find(|warning| is_unusable(warning)) {
         return Err(CliError::Failed(format!("the backup target is set, but {problem}")));
     }
 
-    warnings.extend(overview.warnings);
+    report.warnings.extend(overview.warnings);
     Ok(())
 }

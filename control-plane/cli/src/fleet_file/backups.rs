@@ -3,7 +3,8 @@
 use super::{
     backup_target::is_unusable,
     host_files::HostFiles,
-    plan::{AccountChange, AccountKey, Action, Plan},
+    plan::{AccountChange, AccountKey, Action, Change, Plan},
+    planner::EXISTS,
     schema::{Backups, FleetFile, Reference},
     source::{self, Source},
     tables::flatten,
@@ -11,7 +12,10 @@ use super::{
 use crate::CliError;
 use bulkhead_api::{Account, BackupOverview, BackupScope, BackupTarget, Cell};
 use bulkhead_hosting::{host_config::Recipients, process::path_to_string};
-use bulkhead_model::api::control_plane::AccountState;
+use bulkhead_model::api::{
+    control_plane::AccountState,
+    declarations::{Decision, Merge},
+};
 use bulkhead_service::env::Rng;
 use bulkhead_service::secret_file::SecretFile;
 use sha2::{Digest as _, Sha256};
@@ -240,15 +244,15 @@ pub fn plan_target(
     target: BackupTarget,
     overview: &BackupOverview,
     cells: &[Cell],
-    is_dry_run: bool,
+    should_check_again: bool,
     plan: &mut Plan,
 ) -> Result<(), CliError> {
     let current = overview.target.as_ref();
     let position = source.position(&["backups", "target"]);
     if current == Some(&target) {
-        if !is_dry_run && overview.warnings.iter().any(|warning| is_unusable(warning)) {
+        if should_check_again && overview.warnings.iter().any(|warning| is_unusable(warning)) {
             // Setting the target checks it again.
-            plan.add_unlisted(position, Action::SetBackupTarget { target: Box::new(target), previous: None });
+            plan.add(position, None, Action::SetBackupTarget { target: Box::new(target), previous: None });
         } else {
             plan.warnings.extend(overview.warnings.iter().cloned());
         }
@@ -270,47 +274,56 @@ pub fn plan_target(
     }
 
     let previous = current.cloned().map(Box::new);
-    plan.add(position, description, Action::SetBackupTarget { target: Box::new(target), previous });
+    plan.add(position, [description], Action::SetBackupTarget { target: Box::new(target), previous });
     Ok(())
 }
 
-/// Adds the changes that start backups. Backups are never stopped.
+/// Adds the changes that start backups, after those that create accounts. Backups are never stopped.
 pub fn plan_accounts(
     source: &Source,
     file: &FleetFile,
     overview: &BackupOverview,
     existing: &[Account],
+    merge: &mut Merge,
     plan: &mut Plan,
-) -> Result<(), CliError> {
-    let Some(backups) = &file.backups else { return Ok(()) };
+) {
+    let Some(backups) = &file.backups else { return };
     let keys = ["backups", "accounts"];
     let is_backing_up_all = overview.scopes.contains(&BackupScope::All);
-    let Some(names) = &backups.accounts else {
-        if !is_backing_up_all {
-            plan.add(source.position(&keys), "backups: back up all accounts".into(), Action::BackUpAllAccounts);
-        }
-        return Ok(());
-    };
+    let mut scopes = Vec::new();
+    if backups.accounts.is_none() {
+        scopes.push(("all accounts".to_owned(), is_backing_up_all, Action::BackUpAllAccounts));
+    }
 
-    for name in names {
-        let declared = file.accounts.get(name);
-        let email = declared.map_or(name, |account| &account.email);
-        let key = match existing.iter().find(|account| account.email.eq_ignore_ascii_case(email)) {
+    for name in backups.accounts.iter().flatten() {
+        let email = file.accounts.get(name).map_or(name, |account| &account.email);
+        let is_created = |change: &Change| matches!(&change.action, Action::CreateAccount(new) if new.email == *email);
+        let (key, is_backed_up) = match existing.iter().find(|account| account.email.eq_ignore_ascii_case(email)) {
             Some(account) if !matches!(account.state, AccountState::Active | AccountState::Suspended) => continue,
-            Some(account) if overview.accounts.iter().any(|backup| backup.account_id == account.account_id) => continue,
-            Some(account) => AccountKey::Existing(account.account_id),
-            None if file.accounts.values().any(|account| account.email == *email) => AccountKey::New(email.clone()),
+            Some(&Account { account_id: id, .. }) => {
+                (AccountKey::Existing(id), overview.accounts.iter().any(|backup| backup.account_id == id))
+            }
+            None if plan.changes.iter().any(is_created) => (AccountKey::New(email.clone()), false),
+            None if file.accounts.values().any(|account| account.email == *email) => continue,
             None => {
                 let reason = format!("{name:?} is neither an account in this file nor an account's email address");
-                return Err(source.error(&keys, reason));
+                plan.errors.push(source.error(&keys, reason));
+                continue;
             }
         };
 
-        if !is_backing_up_all {
-            let action = Action::ChangeAccount(key, AccountChange::StartBackups);
-            plan.add(source.position(&keys), format!("backups: back up account {name}"), action);
-        }
+        let action = Action::ChangeAccount(key, AccountChange::StartBackups);
+        scopes.push((format!("account {name}"), is_backing_up_all || is_backed_up, action));
     }
 
-    Ok(())
+    for (subject, is_backed_up, action) in scopes {
+        match merge.decide(&format!("backups/{subject}"), EXISTS, is_backed_up) {
+            Decision::Matches => {}
+            Decision::Keep => plan.differences.push(format!("backups: the backups of {subject} are stopped")),
+            Decision::Apply => {
+                plan.add(source.position(&keys), [format!("backups: back up {subject}")], action);
+                plan.record_with_last(merge);
+            }
+        }
+    }
 }

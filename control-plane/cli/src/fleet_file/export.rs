@@ -1,11 +1,15 @@
 //! `bulkhead export`: prints the fleet file for which `apply` changes nothing. It contains no secrets.
 
 use super::{
+    accounts::DeclaredAccount,
+    current_account::fetch_settings,
     export_hosts::{self, LOCAL_DIR},
     host_files::CurrentHosts,
-    keys, resources,
+    keys,
     schema::{self, Backups, Bucket, FleetFile, Reference, User},
+    source::Source,
     tables::format_document,
+    users::RESTRICTIONS_POLICY_NAME,
 };
 use crate::{
     CliError, Connection, GlobalOptions, Output,
@@ -15,7 +19,11 @@ use crate::{
     },
 };
 use bulkhead_api::{Account, BackupOverview, BackupScope, Standby, StandbyState};
-use bulkhead_model::{AccountId, LimitKind, api::control_plane::AccountState, settings::Value as Scalar};
+use bulkhead_model::{
+    AccountId, LimitKind,
+    api::{control_plane::AccountState, declarations::Merge},
+    settings::Value as Scalar,
+};
 use clap::Args;
 use std::{collections::BTreeMap, path::Path};
 use toml::{Table, Value};
@@ -67,13 +75,19 @@ impl Export {
             let has_unique_name = name_counts.get(account.display_name.as_str()) == Some(&1);
             let label = if has_unique_name { account.display_name.clone() } else { account.account_id.to_string() };
             let mut table = export_account(account, &label, &all_standbys);
+            // `apply` would take the missing keys and policies of an incomplete table for withdrawn ones.
             if account.state == AccountState::Suspended {
-                text.push_str(&format!("# Account {label} is suspended, so its buckets and users are missing.\n"));
-            } else if let Err(error) = add_resources(api, account, &mut table).await {
-                eprintln!("Cannot read the buckets and users of account {label}: {error}");
-                text.push_str(&format!("# The buckets and users of account {label} could not be read.\n"));
-                is_incomplete = true;
+                text.push_str(&format!("# Account {label} is left out, because it is suspended.\n"));
+                continue;
             }
+            if let Err(error) = add_resources(api, account, &mut table).await {
+                eprintln!("Cannot read the buckets and users of account {label}: {error}");
+                text.push_str(&format!("# Account {label} is left out, because it could not be read.\n"));
+                is_incomplete = true;
+                continue;
+            }
+
+            table.exported = Some(Vec::from_iter(declare_all(account, &table)?.fingerprints()).join(" "));
             file.accounts.insert(label, table);
         }
 
@@ -81,6 +95,18 @@ impl Export {
         text.push_str(&format_document(&document, ""));
         Ok(Output::new(text, &document).with_exit_status(is_incomplete.into()))
     }
+}
+
+/// Returns a merge in which the present state of the account has been declared.
+pub async fn current_items(api: &Connection, account: &Account) -> Result<Merge, CliError> {
+    let mut table = export_account(account, &account.display_name, &[]);
+    add_resources(api, account, &mut table).await?;
+    declare_all(account, &table)
+}
+
+fn declare_all(account: &Account, table: &schema::Account) -> Result<Merge, CliError> {
+    let source = Source::named("the export");
+    DeclaredAccount { source: &source, label: &account.display_name, table }.declare_all(account.account_id)
 }
 
 fn to_integer(number: u64) -> Value {
@@ -157,6 +183,7 @@ fn export_account(account: &Account, label: &str, all_standbys: &[Standby]) -> s
         apart: account.anti_affinity_group.clone(),
         regions: Some(account.regions.clone()).filter(|regions| !regions.is_empty()),
         standbys: Some(standby_regions).filter(|regions| !regions.is_empty()),
+        exported: None,
         quota,
         limits,
         buckets: BTreeMap::new(),
@@ -175,13 +202,13 @@ async fn add_resources(api: &Connection, account: &Account, table: &mut schema::
     }
 
     let user_names: Vec<String> = users.iter().map(|user| user.name.clone()).collect();
-    let mut current = resources::fetch(api, id, bucket_names, user_names).await?;
+    let mut current = fetch_settings(api, id, bucket_names, user_names).await?;
     let custom_keys = api.call_optional(accounts::LIST_CUSTOM_KEYS.with_ids(&id)).await?.unwrap_or_default();
     table.keys = keys::export(&custom_keys, None);
     for user in users {
         let user_keys = keys::export(&custom_keys, Some(&user.name));
         let mut policies = current.user_policies.remove(&user.name).unwrap_or_default();
-        policies.retain(|name, _| !name.eq_ignore_ascii_case(resources::RESTRICTIONS_POLICY_NAME));
+        policies.retain(|name, _| !name.eq_ignore_ascii_case(RESTRICTIONS_POLICY_NAME));
         let policies: Table = policies.into_iter().map(|(name, policy)| (name, Value::String(policy))).collect();
         table.users.insert(user.name, User { key: user.keys.is_empty().then_some(false), policies, keys: user_keys });
     }

@@ -2,7 +2,7 @@
 
 use super::{
     host_files::HostFiles,
-    plan::{Action, Change, Plan},
+    plan::{Action, Plan},
     schema::FleetFile,
     tables::flatten,
 };
@@ -36,6 +36,11 @@ pub async fn plan(
     }
 
     let mut descriptions = describe_differences(&current.overrides, &overrides);
+    if all_hosts.iter().any(Host::is_standalone) {
+        for description in descriptions.iter_mut().filter(|text| text.contains(r#".listen = "0.0.0.0:"#)) {
+            description.push_str(" (a standalone server uses only the IP address at which it serves S3)");
+        }
+    }
     for name in config.files.keys() {
         let verb = if current.summary.file_digests.contains_key(name) { "replace" } else { "store" };
         descriptions.push(format!("hosts: {verb} the file {name}"));
@@ -53,7 +58,7 @@ pub async fn plan(
     }
 
     if descriptions.is_empty() {
-        plan.add_unlisted(position, Action::WaitForHosts);
+        plan.add(position, None, Action::WaitForHosts);
         return Ok(());
     }
 
@@ -72,7 +77,7 @@ pub async fn plan(
     }
 
     let request = SetHostConfig { expected_changed_at: current.summary.changed_at, config };
-    plan.changes.push(Change { position, descriptions, action: Action::ConfigureHosts(request) });
+    plan.add(position, descriptions, Action::ConfigureHosts(request));
     Ok(())
 }
 

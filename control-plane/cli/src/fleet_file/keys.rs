@@ -1,21 +1,37 @@
-//! Plans the custom access keys of an account and its users. A field that the file omits is left as it is.
+//! Plans the custom access keys of an account and its users.
 
 use super::{
     accounts::DeclaredAccount,
-    plan::{ACCOUNT_PLACEHOLDER, AccountChange, AccountKey, Action, Plan},
-    resources::{is_same_policy, read_policy},
+    current_account::CurrentAccount,
+    plan::AccountChange,
+    planner::{EXISTS, Planner, Presence},
     schema::Key,
     source::child,
+    statements,
+    withdrawals::{self, KEY_PREFIX},
 };
-use crate::{CliError, Connection, custom_key::secret_from_text, endpoints::accounts};
+use crate::{CliError, Connection, custom_key::secret_from_text, declarations::secret_digest, endpoints::accounts};
 use bulkhead_control_plane::http::periods::{format_with_millis, parse_time};
 use bulkhead_model::{
     AccessKeyId, AccountId,
-    api::custom_keys::{CustomKey, KeyOutcome, SavedKey, SetKey},
+    api::{
+        custom_keys::{CustomKey, KeyOutcome, SetKey},
+        declarations::{Decision, Merge, digest},
+    },
     error_text::is_revoked_secret,
 };
+use bulkhead_service::env::Clock;
 use std::collections::{BTreeMap, BTreeSet};
 use toml::Value;
+
+/// How a declared secret relates to its key.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum SecretState {
+    Current,
+    New,
+    /// Somebody has taken the secret out of use, so no declaration can set it.
+    Revoked,
+}
 
 struct DeclaredKey<'a> {
     /// The path of the key's table within that of the account.
@@ -51,7 +67,7 @@ fn parse_key<'a>(
     let id = id_text.parse::<AccessKeyId>().map_err(|error| account.error(&child(&path, &["id"]), error))?;
     let secret_path = child(&["accounts", account.label], &child(&path, &["secret"]));
     let secret = key.secret.as_ref().map(|reference| account.source.content(&secret_path, reference)).transpose()?;
-    let policy = key.policy.as_ref().map(|value| read_policy(account, &child(&path, &["policy"]), value));
+    let policy = key.policy.as_ref().map(|value| account.read_policy(&child(&path, &["policy"]), value));
 
     let expiry_text = key.expires.as_ref().map(|value| value.as_str().map_or_else(|| value.to_string(), str::to_owned));
     let expires_at = expiry_text.filter(|text| text != "never").map(|text| parse_time("the value", &text));
@@ -66,6 +82,7 @@ fn parse_key<'a>(
         description: key.description.clone(),
         replace: false,
         dry_run: false,
+        is_declared: true,
     };
 
     request.validate().map_err(|reason| account.error(&path, reason))?;
@@ -107,121 +124,174 @@ pub fn generated_key_names(account: &DeclaredAccount<'_>) -> Result<Vec<String>,
     Ok(names)
 }
 
-pub async fn plan(
+/// Asks the account's cell whether a key has this secret, and if not, whether a declaration may set it.
+///
+/// # Errors
+/// Fails if the secret of an existing key cannot be compared.
+pub async fn fetch_secret_state(
+    api: &Connection,
+    account: AccountId,
+    declared: &SetKey,
+    current: Option<&CustomKey>,
+) -> Result<SecretState, CliError> {
+    let dry_run = async |is_declared| {
+        let unchanged = current.cloned().map(CustomKey::into_request).unwrap_or_default();
+        let request = SetKey {
+            access_key_id: declared.access_key_id.clone(),
+            secret_access_key: declared.secret_access_key.clone(),
+            dry_run: true,
+            is_declared,
+            ..unchanged
+        };
+        api.call_with_body(accounts::SET_CUSTOM_KEY.with_ids(&account), &request).await.map(|saved| saved.outcome)
+    };
+
+    // During an upgrade, a cell can compare secrets but may not know declarations.
+    let outcome = match dry_run(false).await {
+        Ok(KeyOutcome::Unchanged) => return Ok(SecretState::Current),
+        Ok(_) | Err(_) => dry_run(true).await,
+    };
+    match outcome {
+        Ok(KeyOutcome::Unchanged) => Ok(SecretState::Current),
+        Err(error) if is_revoked_secret(&error.to_string()) => Ok(SecretState::Revoked),
+        Err(error) if current.is_some() => Err(error),
+        // The creation of the key checks the secret again, and reports other errors.
+        Ok(_) | Err(_) => Ok(SecretState::New),
+    }
+}
+
+pub async fn fetch_secret_states(
     api: &Connection,
     account: &DeclaredAccount<'_>,
-    account_key: &AccountKey,
-    skipped_users: &[String],
-    plan: &mut Plan,
+    id: AccountId,
+    current_keys: &[CustomKey],
+) -> Result<BTreeMap<AccessKeyId, SecretState>, CliError> {
+    let mut states = BTreeMap::new();
+    for key in declared_keys(account)?.into_iter().filter(|key| key.request.secret_access_key.is_some()) {
+        let current = current_keys.iter().find(|current| current.access_key_id == key.id);
+        let state = fetch_secret_state(api, id, &key.request, current).await;
+        states.insert(key.id, state.map_err(|error| account.error(&key.path, error))?);
+    }
+    Ok(states)
+}
+
+pub fn plan(
+    planner: &mut Planner<'_>,
+    current: &CurrentAccount,
+    users: &BTreeMap<String, Presence>,
 ) -> Result<(), CliError> {
-    let mut declared = declared_keys(account)?;
-    declared.retain(|key| key.request.user.as_ref().is_none_or(|user| !skipped_users.contains(user)));
-    if declared.is_empty() {
-        return Ok(());
+    let first_key = first_root_key(planner.account)?.filter(|_| planner.account_id().is_none());
+    let first_id = first_key.and_then(|request| request.access_key_id);
+    for key in declared_keys(planner.account)? {
+        let owner = key.request.user.as_ref().map_or(Presence::Existing, |user| users[user]);
+        // The creation of the account has created this key.
+        plan_key(planner, current, if first_id.as_ref() == Some(&key.id) { Presence::Missing } else { owner }, &key);
     }
-
-    let mut current_keys = Vec::new();
-    let mut recorded_ids = Vec::new();
-    let mut created_with_account = None;
-    if let AccountKey::Existing(id) = account_key {
-        current_keys = api.call(accounts::LIST_CUSTOM_KEYS.with_ids(id)).await?;
-        recorded_ids = api.call(accounts::SHOW_WITHDRAWN.with_ids(id)).await?.recorded_keys;
-    } else {
-        created_with_account = first_root_key(account)?.and_then(|request| request.access_key_id);
-    }
-
-    let email = &account.table.email;
-    let mut ids: Vec<AccessKeyId> = declared.iter().map(|key| key.id.clone()).collect();
-    for key in declared {
-        let id = &key.id;
-        let (verb, request) = match current_keys.iter().find(|current| current.access_key_id == *id) {
-            None if created_with_account.as_ref() == Some(id) => continue,
-            None if recorded_ids.contains(&id.to_string()) => {
-                let command = match &key.request.user {
-                    Some(user) => format!("user key create {email} {user}"),
-                    None => format!("key create {email}"),
-                };
-                plan.warnings.push(format!(
-                    "access key {id} no longer exists, and was skipped. Remove it from the file, or run `bulkhead \
-                     {command} --key-id '{id}'` and apply the file again."
-                ));
-                continue;
-            }
-            None if has_revoked_secret(api, account_key, &key.request).await => {
-                plan.warnings.push(format!(
-                    "access key {id} was skipped, because `bulkhead account rekey` has revoked its secret. Put a new \
-                     secret into the file."
-                ));
-                ids.retain(|other| other != id);
-                continue;
-            }
-            None => ("create", key.request.clone()),
-            Some(current) => {
-                if current.disabled {
-                    plan.warnings.push(format!("access key {id} stays disabled. See `bulkhead key enable`."));
-                }
-
-                let mut request = change_request(&key, current, account_key);
-                let mut result = dry_run(api, current.account_id, &request).await;
-                // This is no error, because a standalone server applies its file at every start.
-                if result.as_ref().is_err_and(|error| is_revoked_secret(&error.to_string())) {
-                    plan.warnings.push(format!(
-                        "access key {id} keeps its present secret, because `bulkhead account rekey` has revoked the \
-                         one in the file. Put a new secret into the file."
-                    ));
-                    request.secret_access_key = None;
-                    result = dry_run(api, current.account_id, &request).await;
-                }
-                if result.map_err(|error| account.error(&key.path, error))?.outcome == KeyOutcome::Unchanged {
-                    continue;
-                }
-                ("change", request)
-            }
-        };
-
-        let description = format!("{verb} access key {id}");
-        account.add(plan, &key.path, &description, account_key, AccountChange::SetKey(Box::new(request)));
-    }
-
-    let position = account.source.position(&["accounts", account.label]);
-    plan.add_unlisted(position, Action::ChangeAccount(account_key.clone(), AccountChange::RecordKeyIds(ids)));
     Ok(())
 }
 
-/// Whether a key cannot be created because a rekey has revoked its secret. The creation itself reports other errors,
-/// which earlier steps of the plan may prevent.
-async fn has_revoked_secret(api: &Connection, account_key: &AccountKey, request: &SetKey) -> bool {
-    let AccountKey::Existing(account) = account_key else { return false };
-    let result = dry_run(api, *account, &SetKey { policy: None, ..request.clone() }).await;
-    result.is_err_and(|error| is_revoked_secret(&error.to_string()))
-}
+fn plan_key(planner: &mut Planner<'_>, current: &CurrentAccount, owner: Presence, key: &DeclaredKey<'_>) {
+    let id = &key.id;
+    let item = format!("{KEY_PREFIX}{id}");
+    let secret = current.secrets.get(id).copied();
+    let revoked_text = format!("the declared secret of access key {id} was revoked; declare a new one");
+    let user = key.request.user.as_deref().map(str::to_ascii_lowercase);
+    let secret_item = format!("key-fields/secret/{id}");
+    let secret_value = digest(&(&user, key.request.secret_access_key.as_ref().map(|secret| secret_digest(id, secret))));
 
-async fn dry_run(api: &Connection, account: AccountId, request: &SetKey) -> Result<SavedKey, CliError> {
-    api.call_with_body(accounts::SET_CUSTOM_KEY.with_ids(&account), &SetKey { dry_run: true, ..request.clone() }).await
-}
+    let Some(existing) = current.custom_key(id.as_str()) else {
+        let mut presence = Presence::Missing;
+        match planner.decide(owner, &item, EXISTS, false) {
+            Decision::Matches => {}
+            Decision::Keep => planner.add_difference(&format!("access key {id} does not exist")),
+            Decision::Apply if secret == Some(SecretState::Revoked) => {
+                planner.merge.take_staged();
+                planner.add_difference(&revoked_text);
+            }
+            Decision::Apply => presence = Presence::New,
+        }
 
-/// Returns the request that gives an existing key the values in the file, and keeps its others.
-fn change_request(key: &DeclaredKey<'_>, current: &CustomKey, account_key: &AccountKey) -> SetKey {
-    let declared = key.request.clone();
-    let new_policy = declared.policy.filter(|policy| !is_same_policy(policy, current.policy.as_ref(), account_key));
-    SetKey {
-        user: declared.user,
-        access_key_id: declared.access_key_id,
-        secret_access_key: declared.secret_access_key,
-        generate_secret: false,
-        expires_at: if key.sets_expiry { declared.expires_at } else { current.expires_at },
-        policy: new_policy
-            .map(|policy| with_account_id(&policy, current.account_id))
-            .or_else(|| current.policy.clone()),
-        name: declared.name.or_else(|| current.name.clone()),
-        description: declared.description.or_else(|| current.description.clone()),
-        replace: true,
-        dry_run: false,
+        planner.decide(presence, &secret_item, &secret_value, false);
+        merge_fields(planner, presence, key, &mut SetKey::default());
+        if presence == Presence::New {
+            let change = AccountChange::SetKey(Box::new(key.request.clone()));
+            planner.add(&key.path, &format!("create access key {id}"), change);
+        }
+        return;
+    };
+
+    if existing.user.as_deref().map(str::to_ascii_lowercase) != user {
+        planner.merge.settle(&item, Some(EXISTS));
+        return match planner.merge.decide(&secret_item, &secret_value, false) {
+            Decision::Apply => planner.fail(&key.path, "another user has a key with this id; choose another id"),
+            Decision::Matches | Decision::Keep => planner.add_difference(&format!("access key {id} has another user")),
+        };
+    }
+
+    let unchanged = SetKey { is_declared: true, ..existing.clone().into_request() };
+    let mut request = unchanged.clone();
+    if secret == Some(SecretState::Revoked) {
+        planner.merge.settle(&secret_item, Some(&secret_value));
+        planner.add_difference(&revoked_text);
+    } else {
+        match planner.merge.decide(&secret_item, &secret_value, secret != Some(SecretState::New)) {
+            Decision::Matches => {}
+            Decision::Keep => planner.add_difference(&format!("access key {id} has another secret")),
+            Decision::Apply => request.secret_access_key.clone_from(&key.request.secret_access_key),
+        }
+    }
+
+    merge_fields(planner, Presence::Existing, key, &mut request);
+    if request != unchanged {
+        planner.add(&key.path, &format!("change access key {id}"), AccountChange::SetKey(Box::new(request)));
+    }
+
+    planner.merge.settle(&item, Some(EXISTS));
+    if existing.disabled && !withdrawals::enable_again(planner, current, &key.path, &item) {
+        planner.add_difference(&format!("access key {id} is disabled; see `bulkhead key enable`"));
     }
 }
 
-fn with_account_id(policy: &str, account: AccountId) -> String {
-    policy.replace(ACCOUNT_PLACEHOLDER, &account.to_string())
+/// Sets the declared fields of `request` that are to be applied. A field that the file omits is left as it is.
+fn merge_fields(planner: &mut Planner<'_>, presence: Presence, key: &DeclaredKey<'_>, request: &mut SetKey) {
+    let account = planner.account_id();
+    let declared = &key.request;
+    let item = |field: &str| format!("key-fields/{field}/{}", key.id);
+    let subject = |field: &str| format!("the {field} of access key {}", key.id);
+
+    // Ending a key's life early revokes its secret, so only a changed declaration extends it.
+    let has_expired = request.expires_at.is_some_and(|time| time <= Clock::system().wall_time());
+    let is_revoked = |merge: &Merge| has_expired && !merge.has_changed(&item("expiry"), &digest(&declared.expires_at));
+    if key.sets_expiry && is_revoked(&planner.merge) && declared.expires_at != request.expires_at {
+        planner.merge.settle(&item("expiry"), Some(&digest(&declared.expires_at)));
+        planner.add_difference(&format!("access key {} has expired earlier than declared", key.id));
+    } else if key.sets_expiry
+        && planner.should_set(presence, &item("expiry"), &subject("expiry"), &declared.expires_at, &request.expires_at)
+    {
+        request.expires_at = declared.expires_at;
+    }
+
+    for (field, declared_text, text) in [
+        ("policy", &declared.policy, &mut request.policy),
+        ("name", &declared.name, &mut request.name),
+        ("description", &declared.description, &mut request.description),
+    ] {
+        let comparable = |text: &Option<String>| match field {
+            "policy" => text.as_ref().map(|policy| statements::meaning(policy, account)),
+            _ => text.clone(),
+        };
+        if declared_text.is_some()
+            && planner.should_set(
+                presence,
+                &item(field),
+                &subject(field),
+                &comparable(declared_text),
+                &comparable(text),
+            )
+        {
+            text.clone_from(declared_text);
+        }
+    }
 }
 
 /// Returns the tables of the keys with chosen ids that belong to `user`, or to the root user. They have no secrets.

@@ -1,47 +1,52 @@
 //! `bulkhead apply` and `bulkhead export`: one file that describes a fleet.
 //!
-//! `apply` first checks the whole file and compares it with the fleet, which gives a [`Plan`]. Only then does it change
-//! anything. It keeps no state, so an interrupted run can be repeated. Whatever the file omits is left as it is.
+//! `apply` first checks the whole file and [merges](bulkhead_model::api::declarations) it with the fleet, which gives a
+//! [`Plan`](plan::Plan). Only then does it change anything. Each change is recorded, so an interrupted run can be
+//! repeated.
 
 mod accounts;
 mod backup_target;
 mod backups;
+mod buckets;
 mod certificates;
+mod current_account;
 mod export;
 mod export_hosts;
+mod fleet_sections;
 mod host_files;
 mod host_wait;
 mod hosts;
 mod keys;
+#[cfg(test)]
+mod merge_tests;
 mod overrides;
 mod plan;
-mod resources;
+mod planner;
+mod run;
 mod schema;
 mod settings;
 mod source;
+mod statements;
 mod tables;
 #[cfg(test)]
 mod tests;
+pub mod unattended;
+mod users;
+mod withdrawals;
 
 pub use export::Export;
 pub use plan::Report;
 
 use crate::{
-    CliError, Connection, GlobalOptions, Output, account::format_created_account, custom_key::format_saved_key,
-    endpoints, user::format_created_key,
+    CliError, GlobalOptions, Output, account::format_created_account, custom_key::format_saved_key,
+    declarations::Declaration, user::format_created_key,
 };
-use bulkhead_api::BackupTarget;
-use bulkhead_hosting::{files::write_atomically, host_dir};
-use bulkhead_model::text::format_count;
+use bulkhead_model::{api::declarations::DeclarationStatus, text::format_count};
 use clap::Args;
 use host_files::{CurrentHosts, HostFiles};
-use plan::{Change, Plan};
-use schema::FleetFile;
+use run::Run;
 use source::Source;
 use std::path::{Path, PathBuf};
-
-const RECOVERY_FILE_REMINDER: &str = "backups cannot be restored without their target, key and credentials. After \
-    this change, run `bulkhead recovery-file save FILE` and keep the result outside the fleet.";
 
 #[derive(Debug, Args)]
 pub struct Apply {
@@ -50,6 +55,9 @@ pub struct Apply {
     /// Show the changes without making them.
     #[arg(long)]
     dry_run: bool,
+    /// Also overwrite what was changed by hand. A secret that was revoked stays revoked.
+    #[arg(long, conflicts_with = "check")]
+    overwrite: bool,
     /// Only check the file and the files that it refers to. Needs no control plane.
     #[arg(long, conflicts_with = "dry_run")]
     check: bool,
@@ -64,17 +72,10 @@ impl Apply {
             return Ok(Output::message(format!("Found no errors in {}.", self.file.display())));
         }
 
-        let (api, mut plan) = read_and_plan(options, &self.file, self.dry_run).await?;
-        if plan.outdates_recovery_file {
-            plan.warnings.push(RECOVERY_FILE_REMINDER.to_owned());
-        }
-
-        if self.dry_run {
-            let changes = plan.descriptions();
-            let report = Report { dry_run: true, changes, warnings: plan.warnings, ..Report::default() };
-            return Ok(Output::formatted(format_report, &report));
-        }
-        carry_out(&api, plan, std::future::ready(Ok(()))).await
+        let (source, file) = Source::read(&self.file)?;
+        let run =
+            Run { should_overwrite: self.overwrite, is_dry_run: self.dry_run, ..Run::new(options, &source, &file)? };
+        apply(&run, std::future::ready(Ok(()))).await
     }
 }
 
@@ -115,93 +116,27 @@ pub async fn apply_to_new_fleet(
     file: &Path,
     before_accounts: impl Future<Output = Result<(), CliError>>,
 ) -> Result<Output, CliError> {
-    let (api, plan) = read_and_plan(options, file, false).await?;
-    carry_out(&api, plan, before_accounts).await
-}
-
-/// Applies the file for `bulkhead server`, and returns the lines to log. Keys that were generated are added to
-/// `keys_file`, because the log must not contain secrets.
-///
-/// # Errors
-/// Fails if the file is invalid, or if a change fails.
-pub async fn apply_at_server_start(
-    options: &GlobalOptions,
-    file: &Path,
-    keys_file: &Path,
-) -> Result<Vec<String>, CliError> {
-    let earlier_keys = host_dir::read_text(keys_file)?.unwrap_or_default();
-    let mut saved_keys = String::new();
-    let save_keys = |report: &Report| {
-        let keys = format_keys(report);
-        if keys != saved_keys {
-            write_atomically(keys_file, &format!("{earlier_keys}{keys}"))?;
-            saved_keys = keys;
-        }
-        Ok(())
-    };
-    let report = apply_and_save_keys(options, file, save_keys).await?;
-
-    let mut lines: Vec<_> = report.changes.iter().map(|change| format!("{}: {change}", file.display())).collect();
-    if !saved_keys.is_empty() {
-        lines.push(format!("The new access keys are in {}.", keys_file.display()));
-    }
-    lines.extend(report.warnings.iter().map(|warning| format!("Warning: {warning}")));
-    Ok(lines)
-}
-
-/// Applies the file, and calls `save_keys` after each change, even after one that has failed.
-pub async fn apply_and_save_keys(
-    options: &GlobalOptions,
-    file: &Path,
-    mut save_keys: impl FnMut(&Report) -> Result<(), CliError>,
-) -> Result<Report, CliError> {
-    let (api, plan) = read_and_plan(options, file, false).await?;
-    let mut report = Report { warnings: plan.warnings, ..Report::default() };
-    for change in plan.changes {
-        let result = Box::pin(make_changes(&api, vec![change], &mut report)).await;
-        save_keys(&report)?;
-        result?;
-    }
-
-    report.warnings.extend(plan.outdates_recovery_file.then(|| RECOVERY_FILE_REMINDER.to_owned()));
-    Ok(report)
-}
-
-async fn read_and_plan(options: &GlobalOptions, file: &Path, dry_run: bool) -> Result<(Connection, Plan), CliError> {
     let (source, file) = Source::read(file)?;
-
-    // An idempotency key covers only one request.
-    let options = GlobalOptions { idempotency_key: None, ..options.clone() };
-    let api = options.connect()?;
-    let plan = compute_plan(&api, &options, &source, &file, dry_run).await?;
-    Ok((api, plan))
+    apply(&Run::new(options, &source, &file)?, before_accounts).await
 }
 
-/// Makes the changes. If one fails after keys have been created, the result is an output with those keys and exit
-/// status 1.
-async fn carry_out(
-    api: &Connection,
-    mut plan: Plan,
-    before_accounts: impl Future<Output = Result<(), CliError>>,
-) -> Result<Output, CliError> {
-    let descriptions = plan.descriptions();
-    if !descriptions.is_empty() {
-        eprint!("Making {}", format_changes(&descriptions));
-    }
-
-    let account_changes = plan.changes.split_off(plan.fleet_change_count);
-    let fleet_changes = plan.changes;
-    let mut report = Report { warnings: plan.warnings, ..Report::default() };
+/// If a change fails after keys have been created, the result is an output with those keys and exit status 1.
+async fn apply(run: &Run<'_>, before_accounts: impl Future<Output = Result<(), CliError>>) -> Result<Output, CliError> {
+    let mut report = Report { dry_run: run.is_dry_run, ..Report::default() };
     let all_steps = async {
-        make_changes(api, fleet_changes, &mut report).await?;
-        before_accounts.await?;
-        make_changes(api, account_changes, &mut report).await
+        run.apply(&mut report, before_accounts, |_| Ok(())).await?;
+        if !run.is_dry_run {
+            // The server or pod that applies the file unattended reports its differences again at its next check.
+            Declaration::unattended_fleet_file().set_status(&run.api, None, DeclarationStatus::default()).await?;
+            run.declaration.set_status(&run.api, None, run.status(&report)).await?;
+        }
+        Ok::<(), CliError>(())
     };
 
     let result = Box::pin(all_steps).await;
     let Err(error) = result else { return Ok(Output::formatted(format_report, &report)) };
-    if report.accounts.is_empty() && report.user_keys.is_empty() {
-        eprint!("{}", format_warnings(&report.warnings));
+    if report.accounts.is_empty() && report.user_keys.is_empty() && report.custom_keys.is_empty() {
+        eprint!("{}{}", format_differences(&report.differences), format_warnings(&report.warnings));
         return Err(error);
     }
 
@@ -210,101 +145,18 @@ async fn carry_out(
     Ok(Output::formatted(format_report, &report).with_exit_status(1))
 }
 
-async fn make_changes(api: &Connection, changes: Vec<Change>, report: &mut Report) -> Result<(), CliError> {
-    for Change { position, descriptions, action } in changes {
-        action.run(api, report).await.map_err(|error| {
-            CliError::Failed(format!(
-                "{position}: {error}\nThe changes before this one were made. To continue, apply the file again."
-            ))
-        })?;
-        report.changes.extend(descriptions);
+fn format_differences(differences: &[String]) -> String {
+    if differences.is_empty() {
+        return String::new();
     }
 
-    Ok(())
-}
-
-async fn compute_plan(
-    api: &Connection,
-    options: &GlobalOptions,
-    source: &Source,
-    file: &FleetFile,
-    dry_run: bool,
-) -> Result<Plan, CliError> {
-    let desired_settings = settings::parse(source, &file.settings)?;
-    let declared_accounts = accounts::parse(source, file)?;
-    let overview = api.call(endpoints::backups::OVERVIEW).await?;
-
-    let mut plan = Plan::default();
-    let mut current_hosts = None;
-    if file.first_host_key().is_some() || file.backups.is_some() {
-        current_hosts = CurrentHosts::fetch(api, options).await?;
-    }
-
-    let current_target = overview.target.as_ref();
-    let target = match (&current_hosts, file.first_host_key(), &file.backups) {
-        (Some(current), ..) => plan_hosts(api, source, file, current, current_target, dry_run, &mut plan).await?,
-        (None, Some(key), _) => {
-            let reason = "this requires a fleet on hosts (see `bulkhead init`) that runs this build; in other fleets, \
-                          edit each process's configuration file";
-            return Err(source.error(&[key], reason));
-        }
-        (None, None, Some(section)) => Some(backups::desired_target(source, section, current_target, None)?),
-        (None, None, None) => None,
-    };
-
-    let current_settings = api.call(endpoints::settings::LIST).await?;
-    settings::plan(desired_settings, &current_settings, &mut plan)?;
-
-    let cells = api.call(endpoints::cells::LIST).await?;
-    if let Some(target) = target {
-        backups::plan_target(source, target, &overview, &cells, dry_run, &mut plan)?;
-    }
-
-    plan.fleet_change_count = plan.changes.len();
-    let existing_accounts = api.list_accounts().await?;
-    for account in &declared_accounts {
-        account.plan(api, &existing_accounts, &cells, &mut plan).await?;
-    }
-
-    backups::plan_accounts(source, file, &overview, &existing_accounts, &mut plan)?;
-    Ok(plan)
-}
-
-/// Plans the hosts' configuration. Returns the desired backup target, whose files are part of it.
-async fn plan_hosts(
-    api: &Connection,
-    source: &Source,
-    file: &FleetFile,
-    current: &CurrentHosts,
-    current_target: Option<&BackupTarget>,
-    dry_run: bool,
-    plan: &mut Plan,
-) -> Result<Option<BackupTarget>, CliError> {
-    let mut files = HostFiles::new(source, current);
-    let merged_overrides = overrides::merge(file, &mut files)?;
-    let target = match &file.backups {
-        Some(section) => Some(backups::desired_target(source, section, current_target, Some(&mut files))?),
-        None => None,
-    };
-
-    let all_hosts = api.call(endpoints::hosts::LIST).await?;
-    let files_of =
-        |target: &BackupTarget| (target.key_file.clone(), target.credentials_file.clone(), target.ca_file.clone());
-    let has_new_files = target.is_some() && target.as_ref().map(files_of) != current_target.map(files_of);
-    let has_moved = target.as_ref().zip(current_target).is_some_and(|(new, old)| new.location != old.location);
-    plan.outdates_recovery_file = has_new_files || has_moved;
-    if has_new_files
-        && let Some(host) = all_hosts.iter().find(|host| host.roles.control_plane && host_wait::has_old_agent(host))
-    {
-        let reason = format!("the agent of host {} is too old to receive the files for backups", host.name);
-        return Err(source.error(&["backups"], format!("{reason}; upgrade its package and restart bulkhead-host")));
-    }
-
-    hosts::plan(file, merged_overrides, files, &all_hosts, plan).await?;
-    if dry_run {
-        plan.warnings.extend(host_wait::warnings(&all_hosts));
-    }
-    Ok(target)
+    let lines: Vec<String> = differences.iter().map(|difference| format!("  {difference}\n")).collect();
+    format!(
+        "Left {} between the fleet and the file, because the file has not changed there:\n{}Update the file, or apply it \
+         with --overwrite.\n",
+        format_count(differences.len(), "difference"),
+        lines.concat()
+    )
 }
 
 fn format_changes(descriptions: &[String]) -> String {
@@ -322,14 +174,14 @@ fn format_warnings(warnings: &[String]) -> String {
 
 fn format_report(report: &Report) -> String {
     let summary = if report.changes.is_empty() && report.error.is_none() {
-        "No changes. The fleet matches the file.\n".to_owned()
+        format!("No changes.{}\n", if report.differences.is_empty() { " The fleet matches the file." } else { "" })
     } else if report.dry_run {
         format!("Would make {}", format_changes(&report.changes))
     } else {
         let outcome = if report.error.is_some() { ", and then failed" } else { "" };
         format!("Made {}{outcome}.\n", format_count(report.changes.len(), "change"))
     };
-    summary + &format_keys(report) + &format_warnings(&report.warnings)
+    summary + &format_keys(report) + &format_differences(&report.differences) + &format_warnings(&report.warnings)
 }
 
 fn format_keys(report: &Report) -> String {

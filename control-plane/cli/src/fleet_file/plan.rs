@@ -4,6 +4,7 @@ use super::{backup_target, host_wait};
 use crate::{
     CliError, Connection, WaitOption,
     account_limits::quota_warning,
+    declarations::Declaration,
     endpoints::{
         accounts::{self, ResourceChange},
         backups,
@@ -23,6 +24,7 @@ use bulkhead_model::{
         cell::CreatedUserKey,
         control_plane::Quota,
         custom_keys::{SavedKey, SetKey},
+        declarations::{ItemUpdates, Merge},
     },
 };
 use serde::Serialize;
@@ -35,10 +37,12 @@ pub struct Plan {
     /// In the order in which they are made. Those that wait come before those that create keys, so that new secrets
     /// are printed soon after they are created.
     pub changes: Vec<Change>,
-    /// The number of changes that come before those of accounts.
-    pub fleet_change_count: usize,
     /// Whether the changes affect the backup target that a recovery file holds.
     pub outdates_recovery_file: bool,
+    /// What stays different from the declaration, because the declaration has not changed there.
+    pub differences: Vec<String>,
+    /// Why parts of the declaration cannot be applied.
+    pub errors: Vec<CliError>,
     pub warnings: Vec<String>,
 }
 
@@ -48,9 +52,14 @@ pub struct Change {
     /// Empty for a step that only waits, checks or keeps records.
     pub descriptions: Vec<String>,
     pub action: Action,
+    /// The account whose record gets `updates`, or `None` for the record of the fleet.
+    pub scope: Option<AccountKey>,
+    pub updates: ItemUpdates,
 }
 
 pub enum Action {
+    /// Only updates the record.
+    Record,
     ConfigureHosts(SetHostConfig),
     /// Waits until the hosts run the configuration that is already stored.
     WaitForHosts,
@@ -78,9 +87,8 @@ pub enum AccountChange {
     Regions(Vec<String>),
     AddStandby(String),
     CreateUser { name: String, with_key: bool },
-    RecordUserNames(Vec<String>),
     SetKey(Box<SetKey>),
-    RecordKeyIds(Vec<AccessKeyId>),
+    SetKeyDisabled(AccessKeyId, bool),
     Resource(ResourceChange),
     StartBackups,
 }
@@ -96,9 +104,14 @@ pub struct Report {
     /// The declared keys whose secrets were generated.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub custom_keys: Vec<SavedKey>,
+    /// What was left different from the file, because the file has not changed there.
+    pub differences: Vec<String>,
     pub warnings: Vec<String>,
     /// The reason that the remaining changes were not made.
     pub error: Option<String>,
+    /// Whether the backup target was set, and belongs to another fleet.
+    #[serde(skip)]
+    pub has_foreign_target: bool,
 }
 
 #[derive(Serialize)]
@@ -109,12 +122,36 @@ pub struct NewUserKey {
 }
 
 impl Plan {
-    pub fn add(&mut self, position: String, description: String, action: Action) {
-        self.changes.push(Change { position, descriptions: vec![description], action });
+    /// Adds a change of the fleet. It has no descriptions if it only waits or checks.
+    pub fn add(&mut self, position: String, descriptions: impl IntoIterator<Item = String>, action: Action) {
+        let descriptions = Vec::from_iter(descriptions);
+        self.changes.push(Change { position, descriptions, action, scope: None, updates: ItemUpdates::new() });
     }
 
-    pub fn add_unlisted(&mut self, position: String, action: Action) {
-        self.changes.push(Change { position, descriptions: Vec::new(), action });
+    /// Records the staged items of the fleet once the last change has been made, or at once if there is none.
+    pub fn record_with_last(&mut self, merge: &mut Merge) {
+        let updates = merge.take_staged();
+        match self.changes.last_mut() {
+            Some(change) => change.updates.extend(updates),
+            None => updates.iter().for_each(|(item, value)| merge.settle(item, value.as_deref())),
+        }
+    }
+
+    /// Records the items that need no change before all changes.
+    pub fn record_first(&mut self, position: String, scope: Option<AccountKey>, merge: &mut Merge) {
+        let updates = merge.take_settled();
+        if merge.is_writable() && (!updates.is_empty() || !merge.is_known()) {
+            self.changes
+                .insert(0, Change { position, descriptions: Vec::new(), action: Action::Record, scope, updates });
+        }
+    }
+
+    pub fn append(&mut self, other: Self) {
+        self.changes.extend(other.changes);
+        self.outdates_recovery_file |= other.outdates_recovery_file;
+        self.differences.extend(other.differences);
+        self.errors.extend(other.errors);
+        self.warnings.extend(other.warnings);
     }
 
     pub fn descriptions(&self) -> Vec<String> {
@@ -122,10 +159,36 @@ impl Plan {
     }
 }
 
+impl Change {
+    /// Makes the change, and updates the declaration's record.
+    pub async fn run(self, api: &Connection, declaration: &Declaration, report: &mut Report) -> Result<(), CliError> {
+        let account = self.scope.map(|key| key.resolve(report)).transpose()?;
+        match self.action {
+            Action::Record => declaration.save(api, account, &self.updates).await?,
+            action => declaration.record_change(api, account, &self.updates, Box::pin(action.run(api, report))).await?,
+        }
+        report.changes.extend(self.descriptions);
+        Ok(())
+    }
+}
+
+impl AccountKey {
+    fn resolve(&self, report: &Report) -> Result<AccountId, CliError> {
+        match self {
+            Self::Existing(id) => Ok(*id),
+            Self::New(email) => {
+                let id = report.accounts.iter().find(|account| account.email == *email).map(|new| new.account_id);
+                id.ok_or_else(|| CliError::Failed(format!("the account {email} was not created")))
+            }
+        }
+    }
+}
+
 impl Action {
-    pub async fn run(self, api: &Connection, report: &mut Report) -> Result<(), CliError> {
+    async fn run(self, api: &Connection, report: &mut Report) -> Result<(), CliError> {
         let wait = WaitOption { wait: OPERATION_WAIT_SECONDS };
         match self {
+            Self::Record => {}
             Self::ConfigureHosts(request) => {
                 let warnings = host_wait::configure(api, &request).await?;
                 report.warnings.extend(warnings);
@@ -148,14 +211,9 @@ impl Action {
                 report.add_formatted_warnings(&warning);
                 report.accounts.push(account);
             }
-            Self::ChangeAccount(AccountKey::Existing(id), change) => change.run(api, id, report).await?,
-            Self::ChangeAccount(AccountKey::New(email), change) => {
-                let id = report.accounts.iter().find(|account| account.email == email).map(|new| new.account_id);
-                let id = id.ok_or_else(|| CliError::Failed(format!("the account {email} was not created")))?;
-                change.run(api, id, report).await?;
-            }
+            Self::ChangeAccount(key, change) => change.run(api, key.resolve(report)?, report).await?,
             Self::SetBackupTarget { target, previous } => {
-                backup_target::set(api, &target, previous.as_deref(), &mut report.warnings).await?;
+                backup_target::set(api, &target, previous.as_deref(), report).await?;
             }
             Self::BackUpAllAccounts => {
                 api.call_with_body(backups::START, &BackupScope::All).await?;
@@ -192,17 +250,15 @@ impl AccountChange {
                     report.user_keys.push(NewUserKey { account_id: id, key });
                 }
             }
-            Self::RecordUserNames(names) => {
-                api.call_with_body(accounts::RECORD_USER_NAMES.with_ids(&id), &names).await?;
-            }
             Self::SetKey(mut request) => {
                 request.policy =
                     request.policy.take().map(|policy| policy.replace(ACCOUNT_PLACEHOLDER, &id.to_string()));
                 let saved = api.call_with_body(accounts::SET_CUSTOM_KEY.with_ids(&id), &*request).await?;
                 report.custom_keys.extend(saved.secret_access_key.is_some().then_some(saved));
             }
-            Self::RecordKeyIds(ids) => {
-                api.call_with_body(accounts::RECORD_KEY_IDS.with_ids(&id), &ids).await?;
+            Self::SetKeyDisabled(key, is_disabled) => {
+                let endpoint = if is_disabled { accounts::DISABLE_KEY } else { accounts::ENABLE_KEY };
+                api.call(endpoint.with_ids(&id, &key)).await?;
             }
             Self::Resource(mut change) => {
                 if let ResourceChange::SetBucketPolicy { policy, .. } | ResourceChange::SetUserPolicy { policy, .. } =

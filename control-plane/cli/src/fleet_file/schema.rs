@@ -1,4 +1,4 @@
-//! The structure of a fleet file. Anything that is `None` or missing from a map is left as it is in the fleet.
+//! The structure of a fleet file. Anything that is `None` or missing from a map is not declared.
 
 use crate::endpoints::accounts::DefaultRetention;
 use bulkhead_model::CellId;
@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use toml::{Table, Value};
 
-#[derive(Default, Serialize, Deserialize)]
+#[derive(Clone, Default, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct FleetFile {
     pub domains: Option<Vec<String>>,
@@ -79,7 +79,7 @@ impl From<Reference> for Value {
     }
 }
 
-#[derive(Default, Serialize, Deserialize)]
+#[derive(Clone, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Tls {
     pub enabled: Option<bool>,
@@ -90,7 +90,7 @@ pub struct Tls {
     pub acme: Option<Acme>,
 }
 
-#[derive(Serialize, Deserialize)]
+#[derive(Clone, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Acme {
     pub names: Option<Vec<String>>,
@@ -100,7 +100,7 @@ pub struct Acme {
     pub hmac_key: Option<Reference>,
 }
 
-#[derive(Default, Serialize, Deserialize)]
+#[derive(Clone, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Console {
     pub enabled: Option<bool>,
@@ -109,7 +109,7 @@ pub struct Console {
     pub operator_networks: Option<Vec<String>>,
 }
 
-#[derive(Serialize, Deserialize)]
+#[derive(Clone, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct SignOn {
     pub enabled: Option<bool>,
@@ -118,7 +118,7 @@ pub struct SignOn {
 }
 
 /// An entry of the router's `console.providers`.
-#[derive(Serialize, Deserialize)]
+#[derive(Clone, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Provider {
     pub name: String,
@@ -134,7 +134,7 @@ pub struct Provider {
 }
 
 /// The control plane's `[sso]`.
-#[derive(Serialize, Deserialize)]
+#[derive(Clone, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Operators {
     pub issuer: String,
@@ -144,7 +144,7 @@ pub struct Operators {
     pub groups_claim: Option<String>,
 }
 
-#[derive(Serialize, Deserialize)]
+#[derive(Clone, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Backups {
     pub target: String,
@@ -163,7 +163,7 @@ pub struct Backups {
     pub accounts: Option<Vec<String>>,
 }
 
-#[derive(Serialize, Deserialize)]
+#[derive(Clone, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Account {
     /// Identifies the account.
@@ -173,6 +173,8 @@ pub struct Account {
     pub apart: Option<String>,
     pub regions: Option<Vec<String>>,
     pub standbys: Option<Vec<String>>,
+    /// Fingerprints of what `export` found in the account, by which `apply` tells edits of the file from later changes.
+    pub exported: Option<String>,
     #[serde(default)]
     pub quota: Table,
     #[serde(default)]
@@ -186,7 +188,7 @@ pub struct Account {
     pub keys: BTreeMap<String, Key>,
 }
 
-#[derive(Serialize, Deserialize)]
+#[derive(Clone, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Bucket {
     pub versioning: Option<bool>,
@@ -198,7 +200,7 @@ pub struct Bucket {
     pub quota: Table,
 }
 
-#[derive(Serialize, Deserialize)]
+#[derive(Clone, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct User {
     /// Whether a new user gets a generated access key. The default is true, unless `keys` lists one.
@@ -217,7 +219,7 @@ impl User {
 }
 
 /// A custom access key.
-#[derive(Serialize, Deserialize)]
+#[derive(Clone, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Key {
     /// The access key id, if it differs from the name of the table.

@@ -7,7 +7,10 @@ use super::{
 use crate::CliError;
 use bulkhead_api::{SetSetting, Setting, SettingTarget};
 use bulkhead_control_plane::limits::{BAKE_SECONDS_MAX, BAKE_SECONDS_MIN};
-use bulkhead_model::settings::{SettingValue, Value as Scalar, find_setting};
+use bulkhead_model::{
+    api::declarations::{Decision, Merge, digest},
+    settings::{SettingValue, Value as Scalar, find_setting},
+};
 use toml::{Table, Value};
 
 const BAKE_SECONDS: &str = "bake_seconds";
@@ -62,27 +65,39 @@ pub fn parse(source: &Source, table: &Table) -> Result<DesiredSettings, CliError
     Ok(desired)
 }
 
-pub fn plan(desired: DesiredSettings, current: &[Setting], plan: &mut Plan) -> Result<(), CliError> {
+pub fn plan(desired: DesiredSettings, current: &[Setting], merge: &mut Merge, plan: &mut Plan) {
     let scalar_of = |configured: &Option<SettingValue>| configured.as_ref().map(|configured| configured.value.clone());
+    let format_value = |value: &Option<Scalar>| value.as_ref().map_or_else(|| "default".into(), Scalar::to_string);
     for (position, name, value) in desired.values {
         let error = |reason: &str| CliError::Failed(format!("{position}: {name} {reason}"));
-        let setting = current.iter().find(|setting| setting.name == name);
-        let setting = setting.ok_or_else(|| error("is not known to the control plane; upgrade the fleet first"))?;
-
-        if let Some(rollout) = &setting.rollout {
-            if rollout.target != SettingTarget::Fleet || scalar_of(&rollout.new_value) != value {
-                return Err(error("is being changed; wait for that, or cancel it with `bulkhead setting rollback`"));
-            }
-            plan.add_unlisted(position, Action::WaitForSetting(Box::new(setting.clone())));
+        let Some(setting) = current.iter().find(|setting| setting.name == name) else {
+            plan.errors.push(error("is not known to the control plane; upgrade the fleet first"));
             continue;
-        }
+        };
 
         let old_value = scalar_of(&setting.values.fleet);
-        if old_value == value {
-            continue;
+        let fleet_rollout = setting.rollout.as_ref().filter(|rollout| rollout.target == SettingTarget::Fleet);
+        let next_value = fleet_rollout.map_or_else(|| old_value.clone(), |rollout| scalar_of(&rollout.new_value));
+        match merge.decide(&format!("settings/{name}"), &digest(&value), next_value == value) {
+            Decision::Matches if fleet_rollout.is_some() => {
+                plan.add(position, None, Action::WaitForSetting(Box::new(setting.clone())));
+                continue;
+            }
+            Decision::Matches => continue,
+            Decision::Keep => {
+                let values = format!("{}, but {} is declared", format_value(&next_value), format_value(&value));
+                plan.differences.push(format!("settings: {name} is {values}"));
+                continue;
+            }
+            Decision::Apply if setting.rollout.is_some() => {
+                merge.take_staged();
+                plan.errors
+                    .push(error("is being changed; wait for that, or cancel it with `bulkhead setting rollback`"));
+                continue;
+            }
+            Decision::Apply => {}
         }
 
-        let format_value = |value: &Option<Scalar>| value.as_ref().map_or_else(|| "default".into(), Scalar::to_string);
         let description =
             format!("settings: set {name} to {} (was {})", format_value(&value), format_value(&old_value));
         let kept_value = setting.values.fleet.as_ref().filter(|_| value.is_some());
@@ -93,8 +108,7 @@ pub fn plan(desired: DesiredSettings, current: &[Setting], plan: &mut Plan) -> R
             expected_version: Some(setting.version),
             bake_seconds: desired.bake_seconds,
         };
-        plan.add(position, description, Action::SetSetting(name, request));
+        plan.add(position, [description], Action::SetSetting(name, request));
+        plan.record_with_last(merge);
     }
-
-    Ok(())
 }

@@ -37,7 +37,20 @@ impl Source {
         Ok((source, file))
     }
 
+    /// A declaration that does not come from a file, and refers to none.
+    pub fn named(name: &str) -> Self {
+        Self { path: name.into(), text: String::new(), offsets: BTreeMap::new() }
+    }
+
+    pub fn name(&self) -> String {
+        self.path.display().to_string()
+    }
+
     fn format_position(&self, offset: usize) -> String {
+        if self.text.is_empty() {
+            return self.name();
+        }
+
         let line = 1 + self.text.bytes().take(offset).filter(|byte| *byte == b'\n').count();
         format!("{}, line {line}", self.path.display())
     }

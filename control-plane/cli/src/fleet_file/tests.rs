@@ -5,8 +5,6 @@ use super::{
     host_files::{CurrentHosts, HostFiles},
     hosts::describe_differences,
     overrides,
-    plan::AccountKey,
-    resources::{is_same_policy, with_kept_denials},
     source::Source,
     tables::{format_document, get, get_str},
     validate,
@@ -152,19 +150,6 @@ fn new_backup_target_does_not_inherit_the_region() {
 }
 
 #[test]
-fn bucket_policy_keeps_denials_that_a_recovery_may_have_added() {
-    let key = AccountKey::Existing("123456789012".parse().expect("an id"));
-    let declared = r#"{"Statement": {"Effect": "Allow"}}"#;
-    let recovered = r#"{"Statement": [{"Effect": "Allow"}, {"Effect": "Deny"}]}"#.to_owned();
-    let extended = with_kept_denials(declared, Some(&recovered), &key).expect("a denial is kept");
-    assert!(is_same_policy(&extended, Some(&recovered), &key));
-
-    let named = r#"{"Statement": {"Sid": "a", "Effect": "Deny"}}"#.to_owned();
-    assert_eq!(with_kept_denials(declared, Some(&named), &key), None);
-    assert_eq!(with_kept_denials(&named, Some(&recovered), &key), None);
-}
-
-#[test]
 fn export_moves_local_overrides_and_certificates_to_the_fleet() {
     let mut fixture = Fixture::new();
     let dir = fixture.dir.path().display().to_string();
@@ -177,14 +162,6 @@ fn export_moves_local_overrides_and_certificates_to_the_fleet() {
 
     assert_eq!(fixture.hosts.summary.file_digests.len(), 2);
     assert_eq!(get(&fixture.hosts.overrides, "router.s3_tls.redirect"), None);
-}
-
-#[test]
-fn equivalent_policies_are_the_same() {
-    let key = AccountKey::Existing("123456789012".parse().expect("an id"));
-    let current = r#"{"Statement":{"Principal":{"AWS":"arn:aws:iam::123456789012:root"}}}"#.to_owned();
-    assert!(is_same_policy(r#"{ "Statement": [{"Principal": {"AWS": ["{account}"]}}] }"#, Some(&current), &key));
-    assert!(!is_same_policy(r#"{"Statement": {"Principal": "*"}}"#, Some(&current), &key));
 }
 
 #[test]

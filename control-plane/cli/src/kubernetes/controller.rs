@@ -8,7 +8,8 @@ use crate::{
     CliError,
     endpoints::cells::LIST as LIST_CELLS,
     limits::{
-        CONTROLLER_RETRY_PAUSE_MAX, CONTROLLER_STOP_TIMEOUT, KUBERNETES_POLL_INTERVAL, RECOVERY_FILE_SAVE_INTERVAL,
+        CONTROLLER_RETRY_PAUSE_MAX, CONTROLLER_STOP_TIMEOUT, DECLARATION_CHECK_INTERVAL, KUBERNETES_POLL_INTERVAL,
+        RECOVERY_FILE_SAVE_INTERVAL,
     },
 };
 use bulkhead_control_plane::directory::rules::cell::is_routed;
@@ -139,8 +140,17 @@ async fn configure(pod: &Pod) -> Infallible {
         }
     };
 
+    // Until the file has been applied, each attempt updates the health report.
+    let check = || async {
+        match *applied_digest.lock().await {
+            Some(_) => keys::check_fleet_file(pod).await,
+            None => Ok(String::new()),
+        }
+    };
+
     tokio::select! {
         never = repeat(KUBERNETES_POLL_INTERVAL * 2, apply) => never,
+        never = repeat(DECLARATION_CHECK_INTERVAL, check) => never,
         never = repeat(RECOVERY_FILE_SAVE_INTERVAL, || keys::save_recovery_file(pod)) => never,
     }
 }

@@ -6,7 +6,14 @@ use super::{
     Pod,
     state::{RECOVERY_FILE_KEY, ReleaseState},
 };
-use crate::{CliError, fleet_file, recovery_file};
+use crate::{
+    CliError,
+    fleet_file::{
+        self,
+        unattended::{self, Pass},
+    },
+    recovery_file,
+};
 use bulkhead_hosting::{
     error::io_error_at,
     files::{create_private_dir, write_atomically},
@@ -49,7 +56,10 @@ pub async fn apply_fleet_file(pod: &Pod, applied_digest: &mut Option<Vec<u8>>) -
     ReleaseState::read(pod).await?.set_applied_file(pod, None).await?;
     let file = pod.files_dir.join("values/fleet.toml");
     let file_hash = hex::encode(Sha256::digest(fs::read(&file).map_err(io_error_at(&file))?));
-    let key_names = unique_entry_names(&fleet_file::generated_key_names(&file)?)?;
+    let key_names = match fleet_file::generated_key_names(&file).and_then(|names| unique_entry_names(&names)) {
+        Ok(names) => names,
+        Err(error) => return unattended::report_file_error(&pod.options, &file, &error).await.and(Err(error)),
+    };
 
     let pending_dir = pod.host_dir.file_path(PENDING_KEYS_DIR);
     create_private_dir(&pending_dir)?;
@@ -62,17 +72,27 @@ pub async fn apply_fleet_file(pod: &Pod, applied_digest: &mut Option<Vec<u8>>) -
     };
 
     let keys_guard = pod.keys_lock.lock().await;
-    let report = fleet_file::apply_and_save_keys(&pod.options, &file, save_keys).await?;
+    let report = unattended::apply_file(&pod.options, &file, Pass::Apply, save_keys).await;
     drop(keys_guard);
-    eprintln!("Applied the fleet file.");
     report.changes.iter().for_each(|change| eprintln!("  {change}"));
-    report.warnings.iter().for_each(|warning| eprintln!("Warning: {warning}"));
+    if let Some(error) = report.error {
+        return Err(CliError::Failed(error));
+    }
 
+    eprintln!("Applied the fleet file.");
+    report.differences.iter().chain(&report.warnings).for_each(|warning| eprintln!("Warning: {warning}"));
     publish_pending_keys(pod).await?;
     warn_about_missing_keys(pod, &key_names).await?;
     ReleaseState::read(pod).await?.set_applied_file(pod, Some(file_hash)).await?;
     *applied_digest = Some(digest);
     Ok(true)
+}
+
+/// Updates the differences from the fleet file in the health report.
+pub async fn check_fleet_file(pod: &Pod) -> Result<String, CliError> {
+    let file = pod.files_dir.join("values/fleet.toml");
+    let report = unattended::apply_file(&pod.options, &file, Pass::Check, |_| Ok(())).await;
+    report.error.map_or(Ok(String::new()), |error| Err(CliError::Failed(error)))
 }
 
 /// Replaces the characters that Kubernetes does not allow in the entries of a Secret.

@@ -86,8 +86,6 @@ pub fn routes(routes: Routes) -> Routes {
         .add(endpoints::READ_RESOURCES, resources::read)
         .add(endpoints::CHANGE_RESOURCE, resources::change)
         .add(endpoints::SHOW_WITHDRAWN, withdrawn::show)
-        .add(endpoints::RECORD_USER_NAMES, withdrawn::record_user_names)
-        .add(endpoints::RECORD_KEY_IDS, withdrawn::record_key_ids)
 }
 
 pub async fn create(

@@ -14,7 +14,9 @@ mod revoked_tokens;
 pub mod settings;
 
 use crate::{
+    declarations,
     directory::{
+        apply::backup_expiry,
         change_set::{ApplyResult, ChangeSet},
         command::{CommandResult, CreateAccount, Rejection},
         keys::PendingItem,
@@ -109,6 +111,7 @@ fn activate_account(changes: &mut ChangeSet<'_>, id: AccountId, key: AccessKeyId
     }
 
     changes.put_account(id, &record)?;
+    declarations::apply::begin_account(changes, id)?;
     changes.clear_pending(&PendingItem::Account(id));
     changes.publish_routing_change(&RoutingChange::Account {
         account: id,
@@ -198,6 +201,7 @@ pub fn finish_delete(changes: &mut ChangeSet<'_>, id: AccountId) -> ApplyResult 
     let final_step = Some("the account is deleted".to_owned());
     changes.update_operation(record.last_operation_id, final_step, OperationState::Succeeded)?;
     remove_account_records(changes, id, &record)?;
+    backup_expiry::start(changes, id)?;
     Ok(CommandResult::Ok)
 }
 
@@ -214,6 +218,7 @@ pub fn remove_account_records(changes: &mut ChangeSet<'_>, id: AccountId, record
         changes.clear_pending(&PendingItem::AccessKey(key.clone()));
     }
     custom_keys::release_all(changes, id)?;
+    declarations::apply::remove_account(changes, id)?;
 
     if let Some(group) = &record.anti_affinity_group {
         changes.delete_anti_affinity(group, &record.cell);

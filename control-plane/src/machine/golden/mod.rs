@@ -284,6 +284,7 @@ fn directory_format_1_encodings_match_release() {
 }
 
 mod acme;
+mod declarations;
 mod generation;
 mod lost_nodes;
 mod recovery;
@@ -293,6 +294,7 @@ mod v12_backups;
 mod v12_copies;
 mod v13;
 mod v13_hosts;
+mod v14_backups;
 mod v2;
 mod v3;
 mod v4;

@@ -11,6 +11,7 @@ use self::{capacity::CapacityCheck, purposes::CellPurposes};
 use super::rules::{self, DetectedProblem};
 use crate::{
     context::Context,
+    declarations,
     directory::{
         DirectoryError, read,
         record::{Cell, disaster_recovery::UnsentWritesState},
@@ -96,6 +97,7 @@ fn build_health_report(cx: &Context) -> Result<HealthReport, DirectoryError> {
     detected_problems.extend(backups_and_copies::account_copy_problems(&mut protection_indexes, &cx.directory, now)?);
     detected_problems.extend(hosts::shared_standby_problems(cx, &protection_indexes.copies.1)?);
     detected_problems.extend(written_off_cell_problems(cx, &view)?);
+    detected_problems.extend(declarations::read::problems(&view)?.into_iter().map(rules::declaration_problem));
 
     let (backup_problems, backup_coverage) = backups_and_copies::backup_problems(cx, &mut protection_indexes, now)?;
     detected_problems.extend(backup_problems);

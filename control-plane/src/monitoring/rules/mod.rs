@@ -38,6 +38,7 @@ pub use queues::queue_problems;
 pub use requests::{ignore_refusals_of_full_cell, is_refusing_uploads, request_failure_problem};
 pub use workers::{stalled_replication_problems, worker_problem};
 
+use crate::declarations::record::ProblemRecord;
 use bulkhead_api::health::{ProblemKind, Severity};
 use bulkhead_model::text;
 
@@ -112,6 +113,11 @@ pub fn directory_recovery_problem(
         tenant_impact,
         "bulkhead control-plane recovery",
     ))
+}
+
+/// Reports that the fleet differs from a declaration, or that the declaration cannot be applied.
+pub fn declaration_problem(ProblemRecord { subject, description, remedy }: ProblemRecord) -> DetectedProblem {
+    warning(ProblemKind::DeclarationDiffers, &subject, description, "access or settings are not as declared", remedy)
 }
 
 /// Reports that the health of `subject` could not be determined.

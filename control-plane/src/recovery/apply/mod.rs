@@ -16,6 +16,7 @@ use crate::{
     accounts::{self, apply},
     buckets, cells,
     directory::{
+        apply::backup_expiry,
         change_set::{ApplyResult, ChangeSet},
         command::{
             CommandResult, RecoveryStep, Rejection,
@@ -132,6 +133,7 @@ fn finish_comparison(changes: &mut ChangeSet<'_>, last_claim: ClaimId) -> ApplyR
         }
         Some(fleet) if fleet.recovery == RecoveryState::Comparing => {
             changes.put_fleet(&FleetRecord { recovery: RecoveryState::NotRecovering, ..fleet })?;
+            crate::declarations::apply::remove_all(changes)?;
             if read::has_unreviewed_token_misuse(changes.view)? {
                 changes.hold_for_token_misuse_review()?;
             }
@@ -233,6 +235,8 @@ fn import_accounts(changes: &mut ChangeSet<'_>, cell: &CellId, accounts: Vec<Imp
     let mut released_reservations: Vec<(CellId, ResourceAmounts)> = Vec::new();
     for imported in accounts {
         let id = imported.account;
+        backup_expiry::end(changes, id)?;
+
         let reserved = imported.reserved;
         let existing = read::account(changes.view, id)?;
         let has_newer_epoch = existing

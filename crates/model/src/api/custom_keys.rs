@@ -48,6 +48,10 @@ pub struct SetKey {
     pub replace: bool,
     /// Whether only to report what the request would do.
     pub dry_run: bool,
+    /// Whether a declaration, such as a fleet file or an import, makes the request. It cannot set a secret that
+    /// somebody has revoked or replaced by hand, and the secret that it replaces can be declared again.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_declared: bool,
 }
 
 impl SetKey {
@@ -108,6 +112,7 @@ impl CustomKey {
             description: self.description,
             replace: true,
             dry_run: false,
+            is_declared: false,
         }
     }
 }

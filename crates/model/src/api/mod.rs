@@ -5,6 +5,7 @@ pub mod audit;
 pub mod cell;
 pub mod control_plane;
 pub mod custom_keys;
+pub mod declarations;
 pub mod delegations;
 pub mod endpoint;
 pub mod error;

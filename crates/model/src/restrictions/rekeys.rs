@@ -8,8 +8,8 @@ use crate::Timestamp;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// With 256 shards of this size, one new secret in 500,000 is mistaken for an old one after 5,000 secrets, and one in
-/// 400 after 20,000.
+/// With 256 shards of this size, one new secret in 500,000 is mistaken for an old one after 5,000 fingerprints, and one
+/// in 400 after 20,000. A secret has up to three fingerprints.
 const WORDS_PER_SHARD: usize = 32;
 const BITS_PER_SECRET: usize = 6;
 
@@ -52,6 +52,12 @@ impl Restrictions {
             Restriction::Rekey(rekey) => Some(rekey),
             _ => None,
         })
+    }
+
+    /// Whether this fingerprint was recorded at any time.
+    pub fn has_secret(&self, fingerprint: SecretFingerprint) -> bool {
+        let secret = SecretFilter::new(fingerprint, None);
+        self.0.keys().any(|entry| matches!(entry, Restriction::UsedKeySecrets(filter) if filter.includes(&secret)))
     }
 
     /// Whether an access key had this secret before the latest rekey.

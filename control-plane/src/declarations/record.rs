@@ -1,0 +1,47 @@
+//! The stored records of declarations, and their keys in [`META`](crate::directory::keys::META).
+
+use crate::directory::format::V14;
+use bulkhead_model::AccountId;
+use bulkhead_raft_store::records;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+
+pub const ITEMS_PREFIX: &str = "declaration/";
+pub const PROBLEM_PREFIX: &str = "declaration-problem/";
+
+/// The name of an empty record which says that every declaration for its account, or for the fleet, has been recorded.
+/// It is missing if they were created by a release without records, or if they were restored or recovered.
+pub const ALL_RECORDED: &str = "";
+
+/// Identifies what one declaration says about one account, or about the fleet.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DeclarationId {
+    pub account: Option<AccountId>,
+    pub name: String,
+}
+
+impl DeclarationId {
+    pub fn key(&self, prefix: &str) -> Vec<u8> {
+        (scope_prefix(prefix, self.account) + &self.name).into()
+    }
+}
+
+pub fn scope_prefix(prefix: &str, account: Option<AccountId>) -> String {
+    account.map_or_else(|| format!("{prefix}fleet/"), |account| format!("{prefix}{account}/"))
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ItemsRecord {
+    pub is_complete: bool,
+    pub items: BTreeMap<String, String>,
+}
+
+/// Exists while the fleet differs from a declaration, or while the declaration cannot be applied.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ProblemRecord {
+    pub subject: String,
+    pub description: String,
+    pub remedy: String,
+}
+
+records! { V14; ItemsRecord => "items of a declaration", ProblemRecord => "problem of a declaration"; }
