@@ -40,7 +40,7 @@ async fn dev_blueprint_is_stamped_only_if_it_is_configured() {
     let fixture = ControlPlaneFixture::start().await;
     let cells = || read::cells(&fixture.cx.directory.local_view()).expect("readable");
     let mut controller = new_controller(&fixture, 50, 2);
-    observe_cell_with_used_bytes(&fixture, 7 * GIB).await;
+    observe_cell_with_used_bytes(&fixture, 8 * GIB).await;
 
     let configured_blueprint = controller.config.blueprint.take();
     controller.check_cells().await.expect("readable");
