@@ -24,7 +24,7 @@ pub struct Step {
     pub start_ms: u64,
     pub action: Action,
     pub account: usize,
-    step_seed: u64,
+    pub step_seed: u64,
 }
 
 impl Step {
