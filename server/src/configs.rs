@@ -83,12 +83,16 @@ impl Layout {
     }
 
     pub fn generate_configs(&self) -> anyhow::Result<Configs> {
+        self.generate_configs_with(&self.overrides())
+    }
+
+    pub fn generate_configs_with(&self, overrides: &Overrides) -> anyhow::Result<Configs> {
         let desired_state = HostDesiredState { default_build: build::current_build().into(), ..Default::default() };
         let generator = ConfigGenerator {
             host_dir: &self.host_dir,
             identity: &self.identity,
             desired_state: &desired_state,
-            overrides: &self.overrides(),
+            overrides,
         };
 
         let apis = Value::from(self.api_addresses()?.iter().map(ToString::to_string).collect::<Vec<_>>());

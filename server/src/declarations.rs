@@ -6,7 +6,7 @@
 use crate::{
     default_buckets,
     environment::Environment,
-    limits::{DECLARATION_RETRY_PAUSE, ROOT_ACCOUNT_POLL_INTERVAL},
+    limits::{ACCOUNT_POLL_INTERVAL, DECLARATION_RETRY_PAUSE},
     root_account,
 };
 use anyhow::{bail, ensure};
@@ -74,7 +74,7 @@ impl<'a> Declarations<'a> {
 
         let mut retry_pause = DECLARATION_RETRY_PAUSE;
         loop {
-            let root = self.root_identity().await;
+            let accounts = self.watched_accounts().await;
             let errors = Box::pin(self.run_round()).await;
             if self.state.is_first_start {
                 ensure!(errors.fatal.is_empty(), "{}", errors.fatal.join("\n"));
@@ -87,10 +87,10 @@ impl<'a> Declarations<'a> {
             let next_round = env.clock.now() + if has_failed { retry_pause } else { CHECK_INTERVAL };
             retry_pause = if has_failed { CHECK_INTERVAL.min(retry_pause * 2) } else { DECLARATION_RETRY_PAUSE };
 
-            // A restore or a failover can bring back a root account with other keys.
+            // A restore can bring back a root account with other keys, and a resumed account can be changed again.
             while env.clock.now() < next_round {
-                sleep(ROOT_ACCOUNT_POLL_INTERVAL).await;
-                if self.root_identity().await != root {
+                sleep(ACCOUNT_POLL_INTERVAL).await;
+                if self.watched_accounts().await != accounts {
                     self.buckets_pass = Pass::Apply;
                     retry_pause = DECLARATION_RETRY_PAUSE;
                     break;
@@ -99,11 +99,15 @@ impl<'a> Declarations<'a> {
         }
     }
 
-    /// Returns a value that changes when the root account is replaced. If the control plane cannot be reached, the next
-    /// round reports that.
-    async fn root_identity(&self) -> Option<Option<(AccountId, Epoch, AccountState)>> {
-        let root = root_account::find(&self.api).await.ok()?;
-        Some(root.map(|account| (account.account_id, account.epoch, account.state)))
+    /// Returns the states of the accounts on which the next round depends. If the control plane cannot be reached, that
+    /// round reports it.
+    async fn watched_accounts(&self) -> Option<Vec<(AccountId, Epoch, AccountState)>> {
+        let is_file_pending = self.options.file.is_some() && !self.is_in_fleet && self.file_pass != Pass::Check;
+        let accounts = match is_file_pending {
+            true => self.api.list_accounts().await.ok()?,
+            false => Vec::from_iter(root_account::find(&self.api).await.ok()?),
+        };
+        Some(accounts.into_iter().map(|account| (account.account_id, account.epoch, account.state)).collect())
     }
 
     async fn run_round(&mut self) -> RoundErrors {
@@ -161,11 +165,11 @@ impl<'a> Declarations<'a> {
             (Some(buckets), Some(root)) => {
                 default_buckets::to_list(buckets).apply(&self.client_options, root, self.buckets_pass).await?
             }
-            (Some(_), None) => {
+            (Some(buckets), None) if !buckets.is_empty() => {
                 differences.push("the default buckets need an active account root".into());
                 Report::default()
             }
-            (None, _) => Report::default(),
+            (Some(_), None) | (None, _) => Report::default(),
         };
 
         if self.buckets_pass == Pass::Check {

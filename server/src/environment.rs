@@ -31,7 +31,8 @@ impl Environment {
     }
 
     pub fn parse(mut variables: BTreeMap<String, String>) -> Self {
-        // Compose turns an unset variable into an empty one.
+        // Compose turns an unset variable into an empty one. But an empty list of buckets must end their public access.
+        let has_bucket_list = variables.keys().any(|name| name.ends_with("_DEFAULT_BUCKETS"));
         variables.retain(|_, value| !value.is_empty());
         let mut variables = Variables(variables);
 
@@ -51,6 +52,7 @@ impl Environment {
             .remove_entry("BULKHEAD_DEFAULT_BUCKETS")
             .or_else(|| variables.0.remove_entry("MINIO_DEFAULT_BUCKETS"));
         let default_buckets = bucket_list
+            .or_else(|| has_bucket_list.then(Default::default))
             .map(|(name, list)| default_buckets::parse(&list).with_context(|| format!("{name} is not valid")))
             .transpose();
 

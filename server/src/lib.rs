@@ -15,6 +15,7 @@ mod limits;
 mod parts;
 mod root_account;
 mod start_message;
+mod working_overrides;
 
 use bulkhead_cell_limits::{BLOCKING_THREADS_MAX, DISK_CLOSE_TIMEOUT};
 use bulkhead_cli::server::ServerOptions;

@@ -9,7 +9,7 @@ use crate::{
     environment::Environment,
     limits::{DECLARATIONS_WAIT, PART_READY_TIMEOUT, RETRY_PAUSE, WAIT_LOG_INTERVAL},
     parts::Parts,
-    start_message,
+    start_message, working_overrides,
 };
 use anyhow::{Context as _, bail, ensure};
 use bulkhead_agent::node_files;
@@ -175,7 +175,7 @@ impl Server {
     }
 
     async fn serve(&self, state: ServerState, parts: &mut Parts) -> anyhow::Result<StopReason> {
-        let configs = self.layout.generate_configs()?;
+        let (configs, overrides) = working_overrides::choose_configs(&self.layout, self.has_node)?;
         if self.layout.has_control_plane {
             // The node calls the control plane while it starts.
             parts.start_control_plane(&configs.control_plane).await?;
@@ -216,6 +216,9 @@ impl Server {
                         Err(error) => return Err(error),
                     };
                     is_open = true;
+                    if let Some(Err(error)) = overrides.as_ref().map(|overrides| overrides.save(&self.layout)) {
+                        tracing::warn!("cannot keep a copy of the working configuration: {error:#}");
+                    }
                 }
                 Some(Instruction::StopNode { should_remove }) => {
                     parts.stop_node().await;

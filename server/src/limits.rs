@@ -19,5 +19,5 @@ pub const NEW_CONFIGURATION_TIMEOUT: Duration = Duration::from_secs(10);
 pub const DECLARATIONS_WAIT: Duration = Duration::from_secs(30);
 /// The first pause before a declaration is retried. It doubles with each failure.
 pub const DECLARATION_RETRY_PAUSE: Duration = Duration::from_secs(2);
-/// How often the server looks whether a restore has replaced its root account.
-pub const ROOT_ACCOUNT_POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// How often the server looks whether an account that its declarations depend on has changed its state.
+pub const ACCOUNT_POLL_INTERVAL: Duration = Duration::from_secs(1);

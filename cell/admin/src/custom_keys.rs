@@ -72,6 +72,9 @@ async fn change(
             CustomKeyChange::Set(key) => {
                 return edit.set_custom_key(key, KeyManager::Operator, &admin.cell_key).map(Some);
             }
+            CustomKeyChange::SetDeclaredStatus(status) => {
+                return edit.set_declared_key_status(status, &admin.cell_key).map(|()| None);
+            }
             CustomKeyChange::SetDisabled { id, disabled } => (id, Some(!disabled)),
             CustomKeyChange::Delete { id } => (id, None),
         };

@@ -2,7 +2,10 @@
 
 use crate::{
     CliError, Connection,
-    endpoints::declarations::{SET_STATUS, SHOW, UPDATE},
+    endpoints::{
+        accounts::SET_DECLARED_KEY_STATUS,
+        declarations::{SET_STATUS, SHOW, UPDATE},
+    },
     limits::SECRET_DIGEST_MEMORY_KIB,
 };
 use argon2::{Algorithm, Argon2, Block, Params, Version};
@@ -10,9 +13,10 @@ use bulkhead_control_plane::limits::declarations::{ITEM_UPDATES_PER_REQUEST, REP
 use bulkhead_model::{
     AccessKeyId, AccountId,
     api::{
-        custom_keys::SecretAccessKey,
+        custom_keys::{DeclaredKeyStatus, SecretAccessKey},
         declarations::{AppliedItems, DeclarationStatus, ItemUpdates, Merge, UpdateAppliedItems, in_progress},
     },
+    error_text::is_revoked_secret,
 };
 
 /// The records of one declaration. In each method, an `account` of `None` selects the record for the fleet itself.
@@ -21,12 +25,14 @@ pub struct Declaration {
     name: String,
     /// A record that also receives every update, because the same declaration can be applied under that name.
     shared_name: Option<String>,
+    /// A record that only receives every update.
+    copy_name: Option<String>,
 }
 
 impl Declaration {
     /// A name has up to 64 letters, digits and hyphens.
     pub fn new(name: &str) -> Self {
-        Self { name: name.to_owned(), shared_name: None }
+        Self { name: name.to_owned(), shared_name: None, copy_name: None }
     }
 
     /// The fleet file, as `bulkhead apply` applies it.
@@ -40,6 +46,11 @@ impl Declaration {
         Self { shared_name: Some(Self::fleet_file().name), ..Self::new("unattended-fleet-file") }
     }
 
+    /// The fleet file of a server, as `bulkhead apply` applies it. The server then owns what this run grants.
+    pub fn servers_fleet_file() -> Self {
+        Self { copy_name: Some(Self::unattended_fleet_file().name), ..Self::fleet_file() }
+    }
+
     /// # Errors
     /// Fails if a call to the control plane fails. The same applies to the following methods.
     pub async fn load(
@@ -48,13 +59,16 @@ impl Declaration {
         account: Option<AccountId>,
         should_overwrite: bool,
     ) -> Result<Merge, CliError> {
-        let applied = fetch(api, &self.name, account).await?;
+        let mut applied = fetch(api, &self.name, account).await?;
         let should_overwrite = should_overwrite && applied.is_writable;
-        let merge = Merge::new(applied, should_overwrite);
-        Ok(match &self.shared_name {
-            Some(name) => merge.with_newer_record(fetch(api, name, account).await?.items),
-            None => merge,
-        })
+        let Some(shared_name) = &self.shared_name else { return Ok(Merge::new(applied, should_overwrite)) };
+
+        // Overwriting also takes away what was granted under the other name.
+        let shared_items = fetch(api, shared_name, account).await?.items;
+        for (item, value) in shared_items.iter().filter(|_| should_overwrite) {
+            applied.items.entry(item.clone()).or_insert_with(|| value.clone());
+        }
+        Ok(Merge::new(applied, should_overwrite).with_newer_record(shared_items))
     }
 
     /// Saves updates. Even without any, the record counts as known afterwards.
@@ -64,7 +78,7 @@ impl Declaration {
         account: Option<AccountId>,
         updates: &ItemUpdates,
     ) -> Result<(), CliError> {
-        for name in self.shared_name.iter().chain([&self.name]) {
+        for name in self.shared_name.iter().chain(&self.copy_name).chain([&self.name]) {
             let mut remaining = updates.clone().into_iter().peekable();
             let mut has_more = true;
             while has_more {
@@ -114,6 +128,24 @@ impl Declaration {
 /// During an upgrade, the control plane may not have the endpoint yet. The record is then neither known nor writable.
 async fn fetch(api: &Connection, name: &str, account: Option<AccountId>) -> Result<AppliedItems, CliError> {
     Ok(api.call_optional(SHOW.with_ids(&name).with_query("account", account)).await?.unwrap_or_default())
+}
+
+/// Disables or enables a key for a declaration. Returns false if it stays disabled, because somebody has also disabled
+/// it by hand.
+///
+/// # Errors
+/// Fails if the key does not exist, or if its cell cannot be reached.
+pub async fn set_key_disabled(
+    api: &Connection,
+    account: AccountId,
+    id: &AccessKeyId,
+    disabled: bool,
+) -> Result<bool, CliError> {
+    let status = DeclaredKeyStatus { access_key_id: id.clone(), disabled };
+    match api.call_with_body(SET_DECLARED_KEY_STATUS.with_ids(&account), &status).await {
+        Err(error) if is_revoked_secret(&error.to_string()) => Ok(false),
+        result => result.map(|()| true),
+    }
 }
 
 /// Returns the value under which the secret of an access key is recorded. It is a password hash, because people choose

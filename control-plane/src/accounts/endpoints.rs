@@ -8,11 +8,11 @@ use bulkhead_api::{
     PlacementExplanation,
 };
 use bulkhead_model::{
-    AccessKeyId, AccountLimits,
+    AccountLimits,
     api::{
         cell::{AccessExplanation, CreatedUserKey, ExplainAccess, User, UserKey},
         control_plane::{Quota, Reservation},
-        custom_keys::{ClaimKeyId, CustomKey, SavedKey, SetKey},
+        custom_keys::{ClaimKeyId, CustomKey, DeclaredKeyStatus, SavedKey, SetKey},
         usage::BucketQuota,
     },
 };
@@ -82,6 +82,12 @@ pub const LIST_CUSTOM_KEYS: Endpoint<(), Vec<CustomKey>, 1> = Endpoint::get(
     "List the custom keys of the account and its users, with their policies.",
 )
 .require_admin();
+pub const SET_DECLARED_KEY_STATUS: Endpoint<DeclaredKeyStatus, (), 1> = Endpoint::post(
+    "/v1/accounts/{account}/declared-key-status",
+    "Disable a key for a declaration, or enable it again unless somebody has disabled it by hand.",
+)
+.require_admin()
+.with_status(204);
 pub const CLAIM_KEY_ID: Endpoint<ClaimKeyId, ()> =
     Endpoint::post("/v1/key-claims", "Claim the id of a custom key for an account.")
         .require_admin()
@@ -119,7 +125,7 @@ pub const READ_RESOURCES: Endpoint<ResourceSelection, AccountResources, 1> = End
 .require_admin();
 pub const CHANGE_RESOURCE: Endpoint<ResourceChange, (), 1> = Endpoint::post(
     "/v1/accounts/{account}/resources",
-    "Create a bucket, change its settings, or change a user's access.",
+    "Create a bucket, change its settings, or change a user's policy.",
 )
 .require_admin()
 .with_status(204);
@@ -229,10 +235,5 @@ pub enum ResourceChange {
     DeleteUserPolicy {
         user: String,
         name: String,
-    },
-    SetUserKeyDisabled {
-        user: String,
-        key: AccessKeyId,
-        disabled: bool,
     },
 }

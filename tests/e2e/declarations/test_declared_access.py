@@ -98,6 +98,32 @@ def test_omitted_access_is_disabled_and_can_return(server):
 
 
 @unstarted
+def test_withdrawals_hold_however_the_file_is_applied(server):
+    team = Team(server)
+    team.write(without={"user"})
+    server.start("--file", team.file)
+
+    # `apply` grants, and a start takes away, while the account is suspended.
+    team.write()
+    server.run("apply", team.file)
+    team.fill()
+    server.run("account", "suspend", "team")
+    team.write(without={"user", "key"})
+    server.stop()
+    server.start("--file", team.file)
+    assert "the account is suspended" in reported(server)
+    server.run("account", "resume", "team")
+    wait("the account", team.owner.s3.list_buckets)
+    team.wait_for({"public bucket", "public prefix"})
+
+    # One of the disabled keys turns out to have leaked.
+    server.run("key", "disable", "team", "uploads")
+    team.write()
+    assert "also disabled by hand" in server.json("apply", team.file)["differences"][0]
+    team.wait_for(ALL_WAYS - {"key"})
+
+
+@unstarted
 def test_only_the_edits_of_an_export_are_applied(server):
     team = Team(server)
     server.start("--file", team.file)

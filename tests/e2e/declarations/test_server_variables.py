@@ -4,6 +4,7 @@ import json
 import os
 import shutil
 import signal
+import socket
 from pathlib import Path
 
 import pytest
@@ -61,7 +62,7 @@ def test_default_buckets_edit_only_their_own_statements(server):
     restart(server)
     assert public_keys() == ["page"] and not reported(server)
 
-    restart(server, MINIO_DEFAULT_BUCKETS="another")
+    restart(server, MINIO_DEFAULT_BUCKETS="")
     assert public_keys() == []
     assert [statement["Effect"] for statement in json.loads(s3.get_bucket_policy(Bucket="site")["Policy"])["Statement"]] == ["Deny"]
 
@@ -132,3 +133,18 @@ def test_configured_root_credentials_work_after_a_restore(server):
     assert read(team.owner.on(new).s3, "private", "drafts/a") == b"a"
     wait("the health report", lambda: not reported(new))
     assert new.json("backup", "list")["scopes"] == ["all"]
+
+
+def test_server_starts_although_a_declared_port_is_taken(server):
+    fleet_file = Path(server.dir, "fleet.toml")
+    port = server.port + 5
+    fleet_file.write_text(f'[hosts.router.console]\nlisten = "127.0.0.1:{port}"\nplain_http = true\n')
+    server.run("apply", "--check", fleet_file)
+    server.stop()
+
+    with socket.create_server(("127.0.0.1", port)):
+        server.spawn("--file", fleet_file)
+        wait("the stored configuration", lambda: "cannot use the new configuration" in server.logs())
+        restart(server)
+        assert works(server, ROOT_PASSWORD)
+        wait("the health report", lambda: f"cannot listen on 127.0.0.1:{port}" in server.run("health", check=False).stdout)

@@ -63,7 +63,7 @@ def test_passes_keep_changes_by_hand_and_never_revive_a_secret(server, root, min
     wait("the end of the health report", lambda: "import of" not in health(server))
 
 
-def test_access_that_the_source_withdraws_is_disabled_until_it_returns(server, minio, importer):
+def test_access_that_the_source_withdraws_is_disabled_until_it_returns(server, root, minio, importer):
     Bucket(minio.root(), "data").put("file")
     identities = ({"reads": READS}, {"leaver": ["reads"], "owner": ["reads"]}, {}, {"job": ("owner", None)})
     permissions.load_identities(minio, *identities)
@@ -81,6 +81,15 @@ def test_access_that_the_source_withdraws_is_disabled_until_it_returns(server, m
     permissions.load_identities(minio, *identities)
     importer("run")
     wait("the access to return", lambda: readers() == {"leaver", "owner", "job"})
+
+    # It does not return if somebody has also disabled it by hand.
+    for words in ("user {} s3 leaver", "user svcacct {} s3 job"):
+        minio.mc().run("admin", *words.format("disable").split())
+        importer("run")
+        Mc(root).run("admin", *words.format("disable").split())
+        minio.mc().run("admin", *words.format("enable").split())
+        importer("run")
+    wait("the revocations", lambda: readers() == {"owner"})
 
 
 def test_bucket_that_was_deleted_after_its_import_stays_deleted(root, minio, importer):

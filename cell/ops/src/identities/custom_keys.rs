@@ -225,7 +225,7 @@ impl IdentityEdit<'_> {
         // Claim the id even if nothing changes, which also repairs a missing claim.
         self.key_ids_to_claim.push(id);
         if outcome != KeyOutcome::Unchanged {
-            self.keys_with_successor.extend(replaced_id.clone());
+            self.unrevoked_keys.extend(replaced_id.iter().chain([&stored_id]).cloned());
             self.changes.extend(replaced_id.map(|key_id| AccountConfigChange::AccessKey { key_id, value: None }));
             let credential = cell_key.encrypt_secret(self.rng, self.account, &stored_id, &secret);
             self.changes.push(AccountConfigChange::AccessKey { key_id: stored_id, value: Some((credential, record)) });

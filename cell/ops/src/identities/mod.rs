@@ -79,8 +79,8 @@ pub struct IdentityEdit<'v> {
     bound_key: Option<&'v BoundKey>,
     /// The ids of custom keys that must be claimed at the control plane before the changes are committed.
     key_ids_to_claim: Vec<AccessKeyId>,
-    /// The stored ids of deleted keys that this edit stores again under a new id.
-    keys_with_successor: Vec<AccessKeyId>,
+    /// The stored ids of the keys that this edit replaces, rewrites or disables without revoking their secrets.
+    unrevoked_keys: Vec<AccessKeyId>,
     /// The entries that this edit adds to the [history of secrets](secret_history).
     secret_history: Vec<Restriction>,
     pub(super) rng: &'v Rng,
@@ -123,7 +123,7 @@ pub async fn commit_edit<T>(
                 has_key_policy: caller.has_key_policy(),
                 bound_key: caller.requester.caller_policies.bound_key.as_deref(),
                 key_ids_to_claim: Vec::new(),
-                keys_with_successor: Vec::new(),
+                unrevoked_keys: Vec::new(),
                 secret_history: Vec::new(),
                 rng: &node.env.rng,
                 was_already_executed,

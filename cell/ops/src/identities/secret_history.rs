@@ -10,6 +10,7 @@ use bulkhead_cell_index::{
     restrictions, secrets,
 };
 use bulkhead_model::{
+    api::custom_keys::DeclaredKeyStatus,
     error_text::{REVOKED_SECRET_MESSAGE, WITHDRAWN_SECRET_MESSAGE},
     restrictions::{Restriction, SecretFilter, SecretFingerprint},
 };
@@ -83,17 +84,36 @@ impl IdentityEdit<'_> {
         Ok(())
     }
 
+    /// # Errors
+    /// Fails with `NoSuchEntity`, or with `Invalid` if the key is to be enabled and its secret was withdrawn.
+    pub fn set_declared_key_status(&mut self, status: &DeclaredKeyStatus, cell_key: &CellKey) -> Result<(), OpError> {
+        let not_found = || IdentityError::NoSuchEntity(format!("Access Key with id {}", status.access_key_id));
+        let stored_id = self.stored_key_id(status.access_key_id.as_str())?.ok_or_else(not_found)?;
+        let key = self.view.user_access_key(&stored_id)?.ok_or_else(not_found)?;
+        let secret = self.secret_of(&stored_id, cell_key)?;
+
+        if status.disabled {
+            // From now on, the history shows whether somebody also disables the key by hand.
+            self.record_secret(SecretEvent::Used, &secret, cell_key)?;
+            self.record_secret(SecretEvent::Declared, &secret, cell_key)?;
+            self.unrevoked_keys.push(stored_id.clone());
+        } else {
+            let history = restrictions::load(self.view.reader(), self.account)?;
+            if history.has_secret(self.fingerprint(SecretEvent::Withdrawn, &secret, cell_key)?) {
+                return Err(IdentityError::Invalid(WITHDRAWN_SECRET_MESSAGE.into()).into());
+            }
+        }
+        self.set_active_or_delete_stored_key(stored_id, key, Some(!status.disabled))
+    }
+
     /// Records the secrets of the keys that this edit deletes or disables, and adds the history to the edit's changes.
     pub(super) fn finish_secret_history(&mut self, cell_key: &CellKey) -> Result<(), OpError> {
         let mut withdrawn_secrets = Vec::new();
         for change in &self.changes {
             if let AccountConfigChange::AccessKey { key_id, value } = change
                 && value.as_ref().is_none_or(|(_, key)| !key.is_active)
-                && !self.keys_with_successor.contains(key_id)
-                && self
-                    .view
-                    .user_access_key(key_id)?
-                    .is_some_and(|old| old.custom.is_some() && (old.is_active || value.is_none()))
+                && !self.unrevoked_keys.contains(key_id)
+                && self.view.user_access_key(key_id)?.is_some()
             {
                 match self.secret_of(key_id, cell_key) {
                     Ok(secret) => withdrawn_secrets.push(secret),

@@ -9,7 +9,7 @@ use super::{
     schema::{self, FleetFile, Reference},
     source::{Source, child},
     users,
-    withdrawals::{self, MARK_PREFIX},
+    withdrawals::{self, KEY_PREFIX, MARK_PREFIX, USER_PREFIX},
 };
 use crate::{CliError, account_limits::quota_text, amount};
 use bulkhead_api::{Account, Cell, CreateAccount};
@@ -286,9 +286,25 @@ pub fn plan_resources(planner: &mut Planner<'_>, current: &CurrentAccount) -> Re
     users::plan_policies(planner, current, &presences)?;
     buckets::plan(planner, current)?;
 
+    let grant_prefixes = [KEY_PREFIX, USER_PREFIX, users::POLICY_PREFIX, buckets::POLICY_PREFIX];
+    let mut grants = grant_prefixes.into_iter().flat_map(|prefix| planner.merge.latest_items(prefix));
+    if planner.merge.is_known() && grants.any(|item| !planner.merge.is_declared(&item)) {
+        planner
+            .add_difference("it has keys, users or statements from another file, which `bulkhead apply` has applied");
+    }
+
     // Whatever else was omitted stays as it is, and counts as new if it is declared again.
     for (item, _) in planner.merge.omitted("").into_iter().filter(|(item, _)| !item.starts_with(MARK_PREFIX)) {
         planner.merge.settle(&item, None);
     }
     Ok(())
+}
+
+/// Whether the users, keys and buckets of the declaration differ from its record. Needs no access to the account.
+pub fn have_resources_changed(planner: &Planner<'_>) -> Result<bool, CliError> {
+    let mut trial = Planner::new(planner.account, planner.key.clone(), planner.merge.clone());
+    trial.merge.take_settled();
+    plan_resources(&mut trial, &CurrentAccount::default())?;
+    let changes = trial.finish().changes;
+    Ok(changes.iter().flat_map(|change| change.updates.keys()).any(|item| !item.starts_with(MARK_PREFIX)))
 }

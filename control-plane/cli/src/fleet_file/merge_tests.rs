@@ -125,6 +125,18 @@ fn omitted_policy_loses_its_grants_and_keeps_its_denials() {
 }
 
 #[test]
+fn omitted_grant_is_taken_out_of_a_statement_that_was_extended_by_hand() {
+    let statement = |actions: &str, resources: &str| {
+        format!(r#"{{"Effect": "Allow", "Principal": "*", "Action": [{actions}], "Resource": [{resources}]}}"#)
+    };
+    let mut fixture = Fixture::after(&with_policy(&[&statement(r#""get""#, r#""all""#)]));
+    fixture.policy = Some(policy(&[&statement(r#""get", "put""#, r#""all", "docs""#)]));
+
+    fixture.apply("");
+    fixture.assert_policy(&[&statement(r#""get", "put""#, r#""docs""#), &statement(r#""put""#, r#""all""#)]);
+}
+
+#[test]
 fn omitted_statements_are_removed_and_can_return() {
     let mut fixture = Fixture::after(&with_policy(&[READ, DENY]));
     fixture.apply(&with_policy(&[READ]));

@@ -75,7 +75,7 @@ impl Apply {
         let (source, file) = Source::read(&self.file)?;
         let run =
             Run { should_overwrite: self.overwrite, is_dry_run: self.dry_run, ..Run::new(options, &source, &file)? };
-        apply(&run, std::future::ready(Ok(()))).await
+        apply(&run.for_same_file_as_server().await?, std::future::ready(Ok(()))).await
     }
 }
 

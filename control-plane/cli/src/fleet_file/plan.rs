@@ -4,7 +4,7 @@ use super::{backup_target, host_wait};
 use crate::{
     CliError, Connection, WaitOption,
     account_limits::quota_warning,
-    declarations::Declaration,
+    declarations::{Declaration, set_key_disabled},
     endpoints::{
         accounts::{self, ResourceChange},
         backups,
@@ -257,8 +257,10 @@ impl AccountChange {
                 report.custom_keys.extend(saved.secret_access_key.is_some().then_some(saved));
             }
             Self::SetKeyDisabled(key, is_disabled) => {
-                let endpoint = if is_disabled { accounts::DISABLE_KEY } else { accounts::ENABLE_KEY };
-                api.call(endpoint.with_ids(&id, &key)).await?;
+                if !set_key_disabled(api, id, &key, is_disabled).await? {
+                    let state = "stays disabled, because it was also disabled by hand; see `bulkhead key enable`";
+                    report.differences.push(format!("account {id}: access key {key} {state}"));
+                }
             }
             Self::Resource(mut change) => {
                 if let ResourceChange::SetBucketPolicy { policy, .. } | ResourceChange::SetUserPolicy { policy, .. } =

@@ -16,11 +16,13 @@ use crate::{
 use bulkhead_api::{Account, BackupOverview, Cell};
 use bulkhead_model::api::{
     control_plane::AccountState,
-    declarations::{AppliedItems, Decision, DeclarationStatus, Merge},
+    declarations::{AppliedItems, Decision, DeclarationStatus, Merge, digest},
 };
 
 /// Followed by an email address, in lower case.
 const ACCOUNT_PREFIX: &str = "accounts/";
+/// The item that identifies the file that is applied unattended.
+const PATH_ITEM: &str = "path";
 const NOT_WRITABLE: &str = "accounts, settings and backups cannot be declared until the upgrade or the recovery of the \
     control plane has finished; see `bulkhead rollout status` and `bulkhead health`";
 
@@ -54,6 +56,17 @@ impl<'a> Run<'a> {
         })
     }
 
+    fn path_digest(&self) -> String {
+        digest(&self.source.absolute_name())
+    }
+
+    /// Returns a run that also updates the server's record, if the server applies the same file at each start.
+    pub async fn for_same_file_as_server(self) -> Result<Self, CliError> {
+        let record = Declaration::unattended_fleet_file().load(&self.api, None, false).await?;
+        let is_same_file = record.is_known() && !record.has_changed(PATH_ITEM, &self.path_digest());
+        Ok(if is_same_file { Self { declaration: Declaration::servers_fleet_file(), ..self } } else { self })
+    }
+
     pub fn status(&self, report: &Report) -> DeclarationStatus {
         let subject = self.source.name();
         let remedy = format!("update the file and apply it, or run: bulkhead apply --overwrite {subject}");
@@ -69,6 +82,9 @@ impl<'a> Run<'a> {
     ) -> Result<(), CliError> {
         let declared_accounts = accounts::parse(self.source, self.file)?;
         let mut merge = self.declaration.load(&self.api, None, self.should_overwrite).await?;
+        if self.is_unattended {
+            merge.settle(PATH_ITEM, Some(&self.path_digest()));
+        }
         let mut fleet_plan = match Box::pin(fleet_sections::plan(self, &mut merge)).await {
             // The first record must be complete, or the missing items would look new.
             Err(error) if !merge.is_known() => return Err(error),
@@ -254,16 +270,21 @@ impl<'a> Run<'a> {
 
         if account.state == AccountState::Active {
             self.plan_resources(&mut planner, account).await?;
-        } else if planner.merge.is_known() {
-            planner.add_warning("it stays suspended. Its buckets and users were skipped.");
-        } else {
-            // A first record without the buckets and users would make them look new once the account is resumed.
-            return Ok(Plan {
-                differences: vec![format!("account {} is suspended", declared.label)],
-                ..Plan::default()
-            });
+            return Ok(planner.finish());
         }
-        Ok(planner.finish())
+        if planner.merge.is_known() && !accounts::have_resources_changed(&planner)? {
+            planner.add_warning("it stays suspended. Its buckets and users were skipped.");
+            return Ok(planner.finish());
+        }
+
+        // A first record without the buckets and users would make them look new once the account is resumed.
+        let mut plan = if planner.merge.is_known() { planner.finish() } else { Plan::default() };
+        let reason = "the account is suspended, so its keys, users and buckets can be changed only after it is resumed";
+        match self.is_unattended {
+            true => plan.errors.push(declared.error(&[], reason)),
+            false => plan.differences.push(format!("account {}: {reason}", declared.label)),
+        }
+        Ok(plan)
     }
 
     pub async fn planner<'p>(

@@ -46,6 +46,13 @@ impl Source {
         self.path.display().to_string()
     }
 
+    /// The same for every way in which the file's path is written.
+    pub fn absolute_name(&self) -> String {
+        let directory = self.path.parent().filter(|parent| *parent != Path::new("")).unwrap_or(Path::new("."));
+        let directory = fs::canonicalize(directory).unwrap_or_else(|_| directory.to_owned());
+        directory.join(self.path.file_name().unwrap_or_default()).display().to_string()
+    }
+
     fn format_position(&self, offset: usize) -> String {
         if self.text.is_empty() {
             return self.name();

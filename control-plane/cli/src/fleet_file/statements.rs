@@ -1,6 +1,6 @@
 //! Merges a declared policy into the current one, statement by statement. A declaration edits only its own statements.
 //!
-//! A statement's item is named after the digest of its meaning, and has its `Sid` as the value.
+//! A statement's item is named after the digest of its meaning, and has its [`Trace`] as the value.
 
 use super::{
     plan::ACCOUNT_PLACEHOLDER,
@@ -10,9 +10,8 @@ use bulkhead_model::{
     AccountId,
     api::declarations::{Decision, digest},
 };
+use serde::{Deserialize, Serialize};
 use serde_json::Value as Json;
-
-const SID_PREFIX: &str = "Sid ";
 
 pub struct Policy<'a> {
     /// The prefix of the policy's items.
@@ -37,6 +36,12 @@ struct Statement {
 }
 
 impl Statement {
+    fn new(json: Json, account: Option<AccountId>) -> Self {
+        let mut fields = json.as_object().cloned().unwrap_or_default();
+        fields.remove("Sid");
+        Self { meaning: part_digest(Json::Object(fields), "", account), json }
+    }
+
     fn sid(&self) -> &str {
         self.json["Sid"].as_str().unwrap_or_default()
     }
@@ -48,6 +53,73 @@ impl Statement {
     fn has_sid(&self, sid: &str) -> bool {
         !sid.is_empty() && self.sid() == sid
     }
+}
+
+/// What the record keeps of a statement, so that its grants can be found after somebody has edited it. `mc anonymous
+/// set`, for example, adds resources and actions to existing statements. All but the `Sid` are digests.
+#[derive(Default, Serialize, Deserialize)]
+struct Trace {
+    sid: String,
+    principal: String,
+    actions: Vec<String>,
+    resources: Vec<String>,
+}
+
+impl Trace {
+    fn new(statement: &Statement, account: Option<AccountId>) -> Self {
+        let digests =
+            |field| values(statement, field).into_iter().map(|item| part_digest(item, field, account)).collect();
+        let mut trace = Self { sid: statement.sid().into(), ..Self::default() };
+        if !statement.is_denial() {
+            trace.principal = part_digest(statement.json["Principal"].clone(), "Principal", account);
+            (trace.actions, trace.resources) = (digests("Action"), digests("Resource"));
+            trace.actions.sort_unstable();
+            trace.resources.sort_unstable();
+        }
+        trace
+    }
+
+    /// Returns the parts of an `Allow` statement that remain without the traced grants.
+    fn subtract_from(&self, statement: Statement, account: Option<AccountId>) -> Vec<Statement> {
+        let split = |field, traced: &[String]| -> (Vec<Json>, Vec<Json>) {
+            let is_traced = |item: &Json| traced.contains(&part_digest(item.clone(), field, account));
+            values(&statement, field).into_iter().partition(is_traced)
+        };
+        let (traced_actions, other_actions) = split("Action", &self.actions);
+        let (traced_resources, other_resources) = split("Resource", &self.resources);
+        let has_principal = part_digest(statement.json["Principal"].clone(), "Principal", account) == self.principal;
+        if !has_principal || traced_actions.is_empty() || traced_resources.is_empty() {
+            return vec![statement];
+        }
+
+        let mut parts = Vec::new();
+        for (actions, resources) in [(values(&statement, "Action"), other_resources), (other_actions, traced_resources)]
+        {
+            let mut fields = statement.json.as_object().cloned().unwrap_or_default();
+            if !actions.is_empty() && !resources.is_empty() {
+                fields.extend([("Action".into(), actions.into()), ("Resource".into(), resources.into())]);
+                fields.retain(|name, _| name != "Sid" || parts.is_empty());
+                parts.push(Statement::new(Json::Object(fields), account));
+            }
+        }
+        parts
+    }
+}
+
+fn values(statement: &Statement, field: &str) -> Vec<Json> {
+    to_list(&statement.json[field])
+}
+
+fn to_list(value: &Json) -> Vec<Json> {
+    match value {
+        Json::Null => Vec::new(),
+        Json::Array(items) => items.clone(),
+        item => vec![item.clone()],
+    }
+}
+
+fn part_digest(value: Json, field: &str, account: Option<AccountId>) -> String {
+    digest(&normalise(value, field, account))
 }
 
 /// Returns the change, if there is one. The caller must add it next.
@@ -62,7 +134,8 @@ pub fn merge(planner: &mut Planner<'_>, policy: &Policy<'_>) -> Option<PolicyCha
     for statement in &declared {
         let item = format!("{}{}", policy.prefix, statement.meaning);
         let is_current = current.iter().any(|other| other.meaning == statement.meaning);
-        match planner.decide(policy.owner, &item, &format!("{SID_PREFIX}{}", statement.sid()), is_current) {
+        let trace = serde_json::to_string(&Trace::new(statement, account)).expect("plain data");
+        match planner.decide(policy.owner, &item, &trace, is_current) {
             Decision::Matches => {}
             Decision::Keep => lacks_statement = true,
             Decision::Apply => {
@@ -75,8 +148,18 @@ pub fn merge(planner: &mut Planner<'_>, policy: &Policy<'_>) -> Option<PolicyCha
     let mut has_untraced_statement = false;
     for (item, value) in planner.merge.omitted(&policy.prefix) {
         let meaning = &item[policy.prefix.len()..];
-        let sid = value.strip_prefix(SID_PREFIX).unwrap_or_default();
-        has_untraced_statement |= !current.iter().any(|other| other.meaning == meaning || other.has_sid(sid));
+        // The value of a statement whose change was interrupted is empty.
+        let trace: Trace = serde_json::from_str(&value).unwrap_or_default();
+        let sid = trace.sid.as_str();
+        if !current.iter().any(|other| other.meaning == meaning || other.has_sid(sid)) {
+            let subtract = |other: Statement| match other.is_denial() || is_declared(&other) {
+                true => vec![other],
+                false => trace.subtract_from(other, account),
+            };
+            let remaining: Vec<_> = merged.iter().cloned().flat_map(subtract).collect();
+            has_untraced_statement |= remaining == merged;
+            merged = remaining;
+        }
 
         // Omitting a whole policy only takes access away, so its denials stay.
         merged.retain(|other| match other.is_denial() {
@@ -141,18 +224,8 @@ pub fn merge(planner: &mut Planner<'_>, policy: &Policy<'_>) -> Option<PolicyCha
 /// were stored.
 fn parse(text: Option<&str>, account: Option<AccountId>) -> (Json, Vec<Statement>) {
     let document: Json = text.and_then(|text| serde_json::from_str(text).ok()).unwrap_or_default();
-    let statements = match &document["Statement"] {
-        Json::Null => Vec::new(),
-        Json::Array(statements) => statements.clone(),
-        statement => vec![statement.clone()],
-    };
-
-    let to_statement = |json: Json| {
-        let mut fields = json.as_object().cloned().unwrap_or_default();
-        fields.remove("Sid");
-        Statement { meaning: digest(&normalise(Json::Object(fields), "", account)), json }
-    };
-    (document, statements.into_iter().map(to_statement).collect())
+    let statements = to_list(&document["Statement"]).into_iter().map(|json| Statement::new(json, account)).collect();
+    (document, statements)
 }
 
 /// Returns a digest of a whole policy that does not depend on its formatting.

@@ -8,7 +8,6 @@ use super::{
     plan::AccountChange,
     planner::{EXISTS, Planner},
 };
-use crate::endpoints::accounts::ResourceChange;
 use bulkhead_model::AccessKeyId;
 use std::collections::BTreeSet;
 
@@ -22,29 +21,17 @@ pub const MARK_PREFIX: &str = "disabled/";
 
 struct ExistingKey<'c> {
     id: &'c AccessKeyId,
-    /// The key's user, if it is not a custom key.
-    generated_for: Option<&'c str>,
+    is_custom: bool,
     is_disabled: bool,
 }
 
 fn find_key<'c>(current: &'c CurrentAccount, id: &str) -> Option<ExistingKey<'c>> {
     if let Some(key) = current.custom_key(id) {
-        return Some(ExistingKey { id: &key.access_key_id, generated_for: None, is_disabled: key.disabled });
+        return Some(ExistingKey { id: &key.access_key_id, is_custom: true, is_disabled: key.disabled });
     }
 
-    let mut keys = current.users.iter().flat_map(|user| user.keys.iter().map(move |key| (user, key)));
-    let (user, key) = keys.find(|(_, key)| key.access_key_id.as_str() == id)?;
-    Some(ExistingKey { id: &key.access_key_id, generated_for: Some(&user.name), is_disabled: key.disabled })
-}
-
-fn set_disabled(key: &ExistingKey<'_>, disabled: bool) -> AccountChange {
-    let id = key.id.clone();
-    match key.generated_for {
-        None => AccountChange::SetKeyDisabled(id, disabled),
-        Some(user) => {
-            AccountChange::Resource(ResourceChange::SetUserKeyDisabled { user: user.into(), key: id, disabled })
-        }
-    }
+    let key = current.users.iter().flat_map(|user| &user.keys).find(|key| key.access_key_id.as_str() == id)?;
+    Some(ExistingKey { id: &key.access_key_id, is_custom: false, is_disabled: key.disabled })
 }
 
 /// Enables the keys that were disabled when this grant was omitted. Returns whether there were any.
@@ -63,7 +50,11 @@ pub fn enable_again(planner: &mut Planner<'_>, current: &CurrentAccount, path: &
             planner.merge.stage(grant, Some(EXISTS));
         }
         planner.merge.stage(mark, None);
-        planner.add(path, &format!("enable access key {} again", key.id), set_disabled(key, false));
+        planner.add(
+            path,
+            &format!("enable access key {} again, unless it was also disabled by hand", key.id),
+            AccountChange::SetKeyDisabled(key.id.clone(), false),
+        );
     }
     !keys.is_empty()
 }
@@ -87,7 +78,7 @@ pub fn plan(planner: &mut Planner<'_>, current: &CurrentAccount) {
             };
 
             let mut keys: Vec<_> = ids.into_iter().filter_map(|id| find_key(current, id)).collect();
-            keys.retain(|key| prefix != GENERATED_KEYS_PREFIX || key.generated_for.is_some());
+            keys.retain(|key| prefix != GENERATED_KEYS_PREFIX || !key.is_custom);
             keys.retain(|key| !key.is_disabled && handled_ids.insert(key.id.clone()));
             if keys.is_empty() {
                 planner.merge.settle(&grant, None);
@@ -100,7 +91,7 @@ pub fn plan(planner: &mut Planner<'_>, current: &CurrentAccount) {
                 }
                 planner.merge.stage(&format!("{MARK_PREFIX}{grant}\n{}", key.id), Some(EXISTS));
                 let description = format!("disable access key {}, which is no longer declared", key.id);
-                planner.add(&[], &description, set_disabled(key, true));
+                planner.add(&[], &description, AccountChange::SetKeyDisabled(key.id.clone(), true));
             }
         }
     }

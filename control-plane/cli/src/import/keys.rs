@@ -55,8 +55,13 @@ impl Operator for AccountKeys<'_> {
     }
 
     async fn set_key_disabled(&self, id: &AccessKeyId, is_disabled: bool) -> Result<()> {
-        let endpoint = if is_disabled { accounts::DISABLE_KEY } else { accounts::ENABLE_KEY };
-        self.api.call(endpoint.with_ids(&self.account, id)).await.map(drop).map_err(import_error)
+        if !crate::declarations::set_key_disabled(self.api, self.account, id, is_disabled)
+            .await
+            .map_err(import_error)?
+        {
+            eprintln!("Key {id} stays disabled, because it was also disabled by hand.");
+        }
+        Ok(())
     }
 
     async fn load_record(&self, record: Record, should_overwrite: bool) -> Result<Merge> {

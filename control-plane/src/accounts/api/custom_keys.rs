@@ -19,7 +19,7 @@ use axum::{
 };
 use bulkhead_model::{
     AccessKeyId, AccountId, CellId,
-    api::custom_keys::{ClaimKeyId, CustomKey, CustomKeyChange, KeyOutcome, SavedKey, SetKey},
+    api::custom_keys::{ClaimKeyId, CustomKey, CustomKeyChange, DeclaredKeyStatus, KeyOutcome, SavedKey, SetKey},
 };
 use http::StatusCode;
 
@@ -115,6 +115,21 @@ pub async fn set_disabled_or_delete(
 
     record_audit_entry(cx, action, format!("access key {id} of account {account}")).await;
     record_revocation(cx, account, &cell).await
+}
+
+pub async fn set_declared_status(
+    State(cx): State<Context>,
+    Path(account): Path<String>,
+    JsonBody(status): JsonBody<DeclaredKeyStatus>,
+) -> Result<StatusCode, HttpError> {
+    let (account, cell) = resolve_account_cell(&cx, &account).await?;
+    let action = if status.disabled { "DisableCustomKey" } else { "EnableCustomKey" };
+    let target = format!("access key {} of account {account}", status.access_key_id);
+    let change = CustomKeyChange::SetDeclaredStatus(status);
+    cx.cell_admin.change_custom_key(&cell, account, change).await.map_err(cell_error_to_http)?;
+
+    record_audit_entry(&cx, action, target).await;
+    record_revocation(&cx, account, &cell).await.map(|()| StatusCode::NO_CONTENT)
 }
 
 /// Copies the cell's new restrictions to the directory, so that they survive the loss of the cell.

@@ -75,6 +75,7 @@ pub fn routes(routes: Routes) -> Routes {
         .add(endpoints::ROTATE_KEY, keys::rotate)
         .add(endpoints::SET_CUSTOM_KEY, custom_keys::set)
         .add(endpoints::LIST_CUSTOM_KEYS, custom_keys::list)
+        .add(endpoints::SET_DECLARED_KEY_STATUS, custom_keys::set_declared_status)
         .add(endpoints::CLAIM_KEY_ID, custom_keys::claim)
         .add(endpoints::EXPLAIN_ACCESS, identities::explain_access)
         .add(endpoints::LIST_USERS, identities::list_users)

@@ -72,12 +72,6 @@ fn build_request(change: ResourceChange) -> (&'static str, String, Request) {
             let request = iam_request("DeleteUserPolicy", &[("UserName", &user), ("PolicyName", &name)]);
             return ("DeleteUserPolicy", format!("policy {name} of user {user}"), request);
         }
-        ResourceChange::SetUserKeyDisabled { user, key, disabled } => {
-            let status = if disabled { "Inactive" } else { "Active" };
-            let parameters = [("UserName", user.as_str()), ("AccessKeyId", key.as_str()), ("Status", status)];
-            let action = if disabled { "DisableUserKey" } else { "EnableUserKey" };
-            return (action, format!("key {key} of user {user}"), iam_request("UpdateAccessKey", &parameters));
-        }
         ResourceChange::CreateBucket { bucket, object_lock } => {
             let request = Request::new(Method::PUT, &bucket, "");
             let request =

@@ -7,12 +7,15 @@ use super::{
 };
 use crate::{Destination, Error, Result, limits, xml::Element};
 use bulkhead_model::api::declarations::Merge;
-use bulkhead_policy::minio::{DISABLED_POLICY, DISABLED_POLICY_NAME};
+use bulkhead_policy::minio::DISABLED_POLICY_NAME;
 use percent_encoding::percent_decode_str;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The inline policy of a suspended user. It differs from that of a disabled user, which may have been added by hand.
 const SUSPENDED_POLICY_NAME: &str = "ImportInProgress";
+/// The document with which a pass disables or suspends an identity.
+const DENIAL: &str =
+    r#"{"Version":"2012-10-17","Statement":[{"Sid":"Import","Effect":"Deny","Action":"*","Resource":"*"}]}"#;
 
 /// What else must be known about the account.
 #[derive(Default)]
@@ -64,6 +67,9 @@ pub async fn read(destination: &Destination, marks: &Marks, record: &Merge, stat
             if entity.text_of("Path") == marks.path || is_recorded(record, &kind.subject(name)) {
                 let (mut identity, is_suspended) = read_identity(destination, &account, kind, name).await?;
                 state.suspended_users.extend((is_suspended && kind == Kind::User).then(|| name.to_owned()));
+                if identity.is_disabled && !has_own_denial(destination, kind, name).await? {
+                    state.disabled_by_hand.insert(kind.subject(name));
+                }
                 identity.groups.retain(|group| state.groups.contains_key(group));
                 state.identities_mut(kind).insert(name.to_owned(), identity);
             } else {
@@ -73,6 +79,14 @@ pub async fn read(destination: &Destination, marks: &Marks, record: &Merge, stat
         }
     }
     Ok(account)
+}
+
+/// Whether a pass has written the policy that disables an identity. `mc admin user disable` replaces its document.
+async fn has_own_denial(destination: &Destination, kind: Kind, name: &str) -> Result<bool> {
+    let name_parameter = format!("{}Name", kind.word());
+    let parameters = [(name_parameter.as_str(), name), ("PolicyName", disabled_policy_name(kind))];
+    let result = call(destination, &format!("Get{}Policy", kind.word()), &parameters).await?;
+    Ok(percent_decode_str(result.text_of("PolicyDocument")).decode_utf8_lossy() == DENIAL)
 }
 
 /// Also returns whether the identity is suspended.
@@ -155,8 +169,7 @@ pub async fn apply(destination: &Destination, marks: &Marks, account: &mut Accou
 async fn set_denial(destination: &Destination, kind: Kind, name: &str, policy: &str, is_denied: bool) -> Result<()> {
     let policy_name = ("PolicyName", policy);
     if is_denied {
-        change_identity(destination, kind, name, "Put{}Policy", &[policy_name, ("PolicyDocument", DISABLED_POLICY)])
-            .await
+        change_identity(destination, kind, name, "Put{}Policy", &[policy_name, ("PolicyDocument", DENIAL)]).await
     } else {
         change_identity(destination, kind, name, "Delete{}Policy", &[policy_name]).await
     }

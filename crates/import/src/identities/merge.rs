@@ -148,7 +148,8 @@ impl<'a> Merger<'a> {
             None => "removed",
         };
 
-        let has_mark = is_disabled && items::is_recorded(self.merge, &mark);
+        let has_mark =
+            is_disabled && items::is_recorded(self.merge, &mark) && !self.current.disabled_by_hand.contains(subject);
         let is_due = here.is_none() || self.merge.should_overwrite() || self.merge.has_changed(&item, value);
         if is_disabled != should_be_disabled && is_due && (should_be_disabled || has_mark || may_enable) {
             self.merge.stage(&item, Some(value));

@@ -19,6 +19,8 @@ pub struct State {
     pub keys: BTreeMap<AccessKeyId, Key>,
     /// The users who are denied everything because a pass has begun to change their access.
     pub suspended_users: BTreeSet<String>,
+    /// The [subjects](Kind::subject) of the disabled users and groups that a pass was not the last to disable.
+    pub disabled_by_hand: BTreeSet<String>,
 }
 
 impl State {

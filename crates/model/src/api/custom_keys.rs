@@ -150,6 +150,16 @@ pub enum CustomKeyChange {
     Set(Box<SetKey>),
     SetDisabled { id: AccessKeyId, disabled: bool },
     Delete { id: AccessKeyId },
+    SetDeclaredStatus(DeclaredKeyStatus),
+}
+
+/// Disables or enables a custom key or a user's key for a declaration. Disabling it in this way does not revoke its
+/// secret, and enabling it is refused if somebody has disabled it by hand.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct DeclaredKeyStatus {
+    pub access_key_id: AccessKeyId,
+    pub disabled: bool,
 }
 
 /// Reserves the id of a custom key for an account.

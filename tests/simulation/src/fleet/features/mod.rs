@@ -16,6 +16,7 @@ mod bucket_quotas;
 mod cells;
 mod chunk_damage;
 mod coding;
+mod declarations;
 pub mod disasters;
 mod disks;
 pub mod endpoints;
@@ -94,6 +95,7 @@ pub fn all() -> Vec<Box<dyn Feature>> {
         Box::<imports::Imports>::default(),
         Box::new(secrets::SecretRotation),
         Box::<rekeys::Rekeys>::default(),
+        Box::new(declarations::Declarations),
     ]
 }
 
