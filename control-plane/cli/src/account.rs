@@ -263,7 +263,7 @@ pub enum Command {
         #[command(flatten)]
         yes: Confirmation,
     },
-    /// Permanently erase the overwritten and deleted objects of a key or prefix from the undo log.
+    /// Permanently erase the history of a key or prefix from the undo log.
     ///
     /// Current objects, existing versions and backups are not changed, so delete the objects first.
     #[command(after_help = "Example: bulkhead account erase-history team-a --bucket photos --key 2026/passport.jpg")]

@@ -116,12 +116,7 @@ pub fn run(changes: &mut ChangeSet<'_>, command: BackupCommand) -> ApplyResult {
             }
         }
         BackupCommand::DeleteTargetCheck(checker) => replace_target_check(changes, &checker, None)?,
-        BackupCommand::EndBackupExpiry { account, purged_at } => {
-            let record = read::backups::expiring_backups(changes.view, account)?;
-            if record.is_some_and(|record| record.purged_at == purged_at) {
-                backup_expiry::end(changes, account)?;
-            }
-        }
+        BackupCommand::EndBackupExpiry { account, purged_at } => end_expiry(changes, account, purged_at)?,
         BackupCommand::RecordTargetJobError { job, error } => replace_job_error(changes, job, error)?,
     }
 
@@ -150,6 +145,14 @@ fn replace_target_check(
     checks.sort_by(|a, b| a.checker.cmp(&b.checker));
 
     changes.put(keys::META, TargetChecks::KEY.into(), &TargetChecks(checks));
+    Ok(())
+}
+
+fn end_expiry(changes: &mut ChangeSet<'_>, account: AccountId, purged_at: Timestamp) -> Result<(), StoreError> {
+    let record = read::backups::expiring_backups(changes.view, account)?;
+    if record.is_some_and(|record| record.purged_at == purged_at) {
+        backup_expiry::end(changes, account)?;
+    }
     Ok(())
 }
 

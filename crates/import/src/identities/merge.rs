@@ -102,7 +102,8 @@ impl<'a> Merger<'a> {
         let needed: BTreeSet<_> = self.target.users.values().flat_map(|user| user.groups.clone()).collect();
         for name in current.keys().chain(source.identities(kind).keys()).collect::<BTreeSet<_>>() {
             let subject = kind.subject(name);
-            let (old, new) = (current.get(name), source.identities(kind).get(name));
+            let old = current.get(name);
+            let new = source.identities(kind).get(name);
             let is_needed = kind == Kind::Group && needed.contains(name);
 
             if old.is_none() {

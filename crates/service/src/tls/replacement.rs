@@ -50,7 +50,7 @@ pub(super) mod tests {
 
         thread::spawn(move || {
             let mut pipe = File::options().write(true).open(&file).expect("a reader has opened the pipe");
-            fs::rename(&replacement, &file).expect("writable");
+            crate::durable::sync_and_rename(&replacement, &file).expect("writable");
             pipe.write_all(before.as_bytes()).expect("the reader is waiting");
         })
     }
