@@ -4,7 +4,7 @@ use anyhow::{Context as _, anyhow};
 use bulkhead_api::{Account, CreateAccount};
 use bulkhead_cell_limits::standalone::ROOT_ACCOUNT_EMAIL;
 use bulkhead_cli::{
-    CliError, Connection,
+    Connection,
     declarations::{Declaration, secret_digest},
     unattended::{SecretState, fetch_secret_state},
 };
@@ -77,7 +77,11 @@ pub async fn set_up(api: &Connection, host_dir: &HostDir, configured: Option<&Cr
     };
 
     match find(api).await? {
-        None => create(api, &credentials).await.context("cannot create the root account"),
+        None => api
+            .call_with_body(CREATE, &new_account(&credentials))
+            .await
+            .map(drop)
+            .context("cannot create the root account"),
         Some(account) => replace_key(api, account.account_id, &credentials).await.map(drop),
     }
 }
@@ -97,7 +101,8 @@ pub async fn apply(api: &Connection, host_dir: &HostDir, credentials: &Credentia
 
     let outcome = match account {
         None if decision == Decision::Apply => {
-            declaration.record_change(api, None, &merge.take_staged(), create(api, credentials)).await?;
+            let create = async { api.call_with_body(CREATE, &new_account(credentials)).await.map(drop) };
+            declaration.record_change(api, None, &merge.take_staged(), create).await?;
             KeyState::Changed
         }
         None => {
@@ -187,8 +192,8 @@ async fn mark(api: &Connection, keys: impl Iterator<Item = &CustomKey>) -> anyho
     Ok(())
 }
 
-async fn create(api: &Connection, credentials: &Credentials) -> Result<(), CliError> {
-    let request = CreateAccount {
+fn new_account(credentials: &Credentials) -> CreateAccount {
+    CreateAccount {
         name: ROOT_ACCOUNT_NAME.into(),
         email: ROOT_ACCOUNT_EMAIL.into(),
         limits: AccountLimits::default(),
@@ -199,9 +204,7 @@ async fn create(api: &Connection, credentials: &Credentials) -> Result<(), CliEr
         regions: Vec::new(),
         anti_affinity_group: None,
         key: Some(credentials.to_request()),
-    };
-    api.call_with_body(CREATE, &request).await?;
-    Ok(())
+    }
 }
 
 /// Generates credentials, and saves them as variables that both the server and AWS's clients understand.
