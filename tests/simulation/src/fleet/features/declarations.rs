@@ -13,6 +13,7 @@ use async_trait::async_trait;
 const APPLY: &str = "apply-file";
 const REPLACE: &str = "replace-declared-secret";
 const CHECKED_COUNTER: &str = "replaced secrets checked after an apply";
+const SECRET_FILE: &str = "declarations/secret";
 const DECLARED_SECRET: &str = "the-declared-secret";
 
 pub struct Declarations;
@@ -26,7 +27,7 @@ async fn apply_command(fleet: &Fleet, account: usize) -> Option<String> {
     let record = fleet.fetch_account(account).await.ok()??;
     let table = format!("[accounts.declared]\nname = {:?}\nemail = {:?}", record.display_name, record.email);
     let file = format!("declarations/{account}.toml");
-    write_file("declarations/secret", DECLARED_SECRET);
+    write_file(SECRET_FILE, DECLARED_SECRET);
     write_file(&file, &format!("{table}\nkeys.{}.secret = {{ file = \"secret\" }}", key_id(account)));
     Some(format!("apply {file}"))
 }
@@ -77,6 +78,10 @@ impl Feature for Declarations {
                 format!("a replaced secret gets {reply}, and apply says: {}", result.text)
             });
             fleet.increment_counter(CHECKED_COUNTER.into());
+
+            // The fleet becomes healthy only if the operator follows the advice to declare a new secret.
+            write_file(SECRET_FILE, "the-next-declared-secret");
+            fleet.run_cli_and_record(APPLY, account, command).await;
         }
     }
 }
