@@ -4,6 +4,7 @@ import os
 import signal
 from pathlib import Path
 
+import pytest
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.kdf.hkdf import HKDFExpand
@@ -133,6 +134,7 @@ def test_rekey_reaches_a_target_in_compliance_mode(server):
     assert {access(user, new) for user in leaked} == {UNKNOWN_KEY}
 
 
+@pytest.mark.load
 def test_revocations_on_three_hosts_survive_the_loss_of_one_and_then_of_all(hosts):
     account = hosts.account("team")
     account.bucket("data")

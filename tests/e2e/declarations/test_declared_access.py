@@ -52,8 +52,17 @@ def check_omissions(fleet, team):
     team.wait_for(ALL_WAYS)
 
 
+@pytest.mark.load
 def test_apply_on_three_hosts_undoes_no_revocation(hosts):
     team = Team(hosts)
+
+    # In a fleet, new buckets block public access.
+    team.write(without={"public bucket", "public prefix"}, more="buckets.photos = {}\nbuckets.site = {}")
+    hosts.run("apply", team.file)
+    for bucket in ("photos", "site"):
+        wait("the bucket", lambda bucket=bucket: team.owner.s3.delete_public_access_block(Bucket=bucket))
+
+    team.write()
     hosts.run("apply", team.file)
     team.fill()
     check_omissions(hosts, team)

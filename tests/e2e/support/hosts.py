@@ -19,9 +19,9 @@ from support.workspace import lock, run_directory
 NAMES = ("a", "b", "c")
 S3_PORT = 9000
 BLUEPRINT = REPOSITORY / "tests/e2e/package/hosts/modest.toml"
-# Hosts cannot skip the load test, so it is short, and allows the longest delays that a blueprint can.
+# Hosts cannot skip the load test, so it is short and light, and allows the longest delays that a blueprint can.
 LOAD_TEST = {"put_p99_ms": 60_000, "get_p99_ms": 60_000, "list_p99_ms": 60_000, "failover_gap_ms": 60_000}
-LOAD_TEST |= {"keys_min": 50, "recovery_ms": 1000, "grace_seconds": 10}
+LOAD_TEST |= {"keys_min": 50, "bytes_per_second": 4 << 10, "overload_ms": 1500, "recovery_ms": 1000, "grace_seconds": 10}
 
 
 class Host(Machine):
