@@ -114,7 +114,7 @@ verify-docs: needs
 verify-scripts:
 	@for check in python javascript deny alerts; do $(STAGE)-$$check .ci/no-skips .ci/$$check || exit 1; done
 	@tests/mutants/run --check
-	@python3 benchmarks/peers/report.py --check
+	@python3 loadtest/benchmarks/peers/report.py --check
 
 terraform: ## check and test the Terraform modules with AWS mocked; part of verify
 	@$(STAGE) .ci/no-skips .ci/terraform
@@ -131,30 +131,30 @@ bench: build ## measure PUTs and GETs per second and their latency on a private 
 	done
 
 bench-peers: $(if $(PROGRAMS),,build) ## compare with Garage, MinIO and SeaweedFS; needs root and the peers in PATH (PROGRAMS=DIR RESULTS=DIR ROUNDS=2)
-	@benchmarks/peers/all $(or $(PROGRAMS),$(BIN)) $(or $(RESULTS),$(CARGO_TARGET_DIR)/peers)
+	@loadtest/benchmarks/peers/all $(or $(PROGRAMS),$(BIN)) $(or $(RESULTS),$(CARGO_TARGET_DIR)/peers)
 
 bench-tables: ## generate the benchmark tables of the README and the manual; RESULTS=DIR first publishes the results of bench-peers
-	@python3 benchmarks/peers/report.py --publish $(RESULTS)
+	@python3 loadtest/benchmarks/peers/report.py --publish $(RESULTS)
 
 bench-standalone: ROUNDS = 3
 bench-standalone: SECONDS = 2
 bench-standalone: $(if $(PROGRAMS),,build) ## compare `bulkhead server` with a single-drive MinIO: start, memory, disk and rates (PROGRAMS=DIR ROUNDS=3 SECONDS=2 DISK=DIR)
 	@.ci/clients
-	@PATH="$(HOME)/.cache/bulkhead/clients/bin:$$PATH" python -Bu benchmarks/features/standalone.py $(or $(PROGRAMS),$(BIN)) --rounds $(ROUNDS) --seconds $(SECONDS) $(if $(DISK),--disk $(DISK))
+	@PATH="$(HOME)/.cache/bulkhead/clients/bin:$$PATH" python -Bu loadtest/benchmarks/features/standalone.py $(or $(PROGRAMS),$(BIN)) --rounds $(ROUNDS) --seconds $(SECONDS) $(if $(DISK),--disk $(DISK))
 
 bench-import: $(if $(PROGRAMS),,build) ## compare `bulkhead import` with `rclone copy` from MinIO, and measure its memory (PROGRAMS=DIR; OPTIONS=--help lists the sizes)
 	@.ci/clients
-	@PATH="$(HOME)/.cache/bulkhead/clients/bin:$$PATH" python -Bu benchmarks/features/imports.py $(or $(PROGRAMS),$(BIN)) $(OPTIONS)
+	@PATH="$(HOME)/.cache/bulkhead/clients/bin:$$PATH" python -Bu loadtest/benchmarks/features/imports.py $(or $(PROGRAMS),$(BIN)) $(OPTIONS)
 
 bench-guests: build ## measure the cost of a request for a bucket in another cell than the signer's
 	@.ci/clients
-	@PATH="$(HOME)/.cache/bulkhead/clients/bin:$$PATH" python -Bu benchmarks/features/guests.py $(BIN)
+	@PATH="$(HOME)/.cache/bulkhead/clients/bin:$$PATH" python -Bu loadtest/benchmarks/features/guests.py $(BIN)
 
 bench-disks: build ## measure throughput with one and six throttled disks per node, and the effect of a hung and a lost disk
 	@$(LOADTEST) disks
 
 bench-fleet: needs ## measure an optimised control plane with stand-in cells and the load of 200 routers (CELLS=10,100,1000)
-	@.ci/build --workspace --bins --example fleet_bench --config benchmarks/examples/fleet_bench/profile.toml
+	@.ci/build --workspace --bins --example fleet_bench --config loadtest/benchmarks/examples/fleet_bench/profile.toml
 	@ulimit -n $$(ulimit -Hn) && $(BIN)/examples/fleet_bench --bin $(BIN) $(if $(CELLS),--cells $(CELLS))
 
 bench-coding: build ## measure the disk space, read rate and CPU time of erasure coding on private clusters
@@ -162,11 +162,11 @@ bench-coding: build ## measure the disk space, read rate and CPU time of erasure
 
 bench-transfers: build ## measure a standby's first copy with 100 ms between regions (PREVIOUS=DIR also measures the programs in DIR)
 	@.ci/clients
-	@PATH="$(HOME)/.cache/bulkhead/clients/bin:$$PATH" python -Bu benchmarks/features/transfers.py $(BIN) $(if $(PREVIOUS),--previous $(PREVIOUS))
+	@PATH="$(HOME)/.cache/bulkhead/clients/bin:$$PATH" python -Bu loadtest/benchmarks/features/transfers.py $(BIN) $(if $(PREVIOUS),--previous $(PREVIOUS))
 
 bench-dedup: build ## measure deduplication, archives and copies on private clusters (PARTS='sizes put get restic'; PARTS=--help lists all)
 	@.ci/clients
-	@PATH="$(HOME)/.cache/bulkhead/clients/bin:$$PATH:/usr/sbin" python -Bu benchmarks/features/run.py $(BIN) $(PARTS)
+	@PATH="$(HOME)/.cache/bulkhead/clients/bin:$$PATH:/usr/sbin" python -Bu loadtest/benchmarks/features/run.py $(BIN) $(PARTS)
 
 certify: build ## certify a cell of a private cluster; writes certificate and report to ./certification (PROFILE=quick|full)
 	@$(LOADTEST) certify --private-cluster --cell $(CELL) --profile $(PROFILE)

@@ -10,8 +10,8 @@ use std::{
     path::{Path, PathBuf},
 };
 
-const WEB_DIR: &str = "../console/web";
-const STYLESHEET_PATH: &str = "../console/web/styles/all.css";
+const WEB_DIR: &str = "../router/console/web";
+const STYLESHEET_PATH: &str = "../router/console/web/styles/all.css";
 /// The runbooks are embedded too, because operators must be able to read them without internet access.
 const RUNBOOKS_PATH: &str = "../docs/operators/runbooks.md";
 

@@ -30,6 +30,7 @@ pub mod shuffle_sharding;
 pub mod text;
 pub mod timestamp;
 pub mod tombstone;
+pub mod upgrade_floor;
 
 pub use account_limits::{AccountLimits, EffectiveLimits, LimitKind};
 pub use blueprint::Blueprint;

@@ -4,9 +4,9 @@ import assert from "node:assert/strict";
 import { execFileSync } from "node:child_process";
 import { createHash, createHmac } from "node:crypto";
 import { test } from "node:test";
-import { shellCommand } from "../../../console/web/lib/format.js";
-import { hex, hmac, sha256 } from "../../../console/web/lib/hash.js";
-import { parseXml, toXml } from "../../../console/web/lib/xml.js";
+import { shellCommand } from "../../../router/console/web/lib/format.js";
+import { hex, hmac, sha256 } from "../../../router/console/web/lib/hash.js";
+import { parseXml, toXml } from "../../../router/console/web/lib/xml.js";
 
 const ODD = ["<a>&amp;\"'", " padded ", "line\r\nbreak", "\u0001", "ü🙂", "$(false) `false` *", ""];
 

@@ -2,7 +2,7 @@
 
 ONLY=PATTERN         runs only the journeys with a matching name
 SCREENSHOTS=DIR      saves a picture of each page that is checked, and of each failure
-FROM_TREE=1          serves scripts and styles from console/web, so that changes need no build
+FROM_TREE=1          serves scripts and styles from router/console/web, so that changes need no build
 DEADLINE_SECONDS=N   sets how long a step may wait
 CHROMIUM=PROGRAM     selects the browser
 ALL_VARIANTS=1       also runs the further journeys of each page, axe on every phone layout, and every kind of preview

@@ -1,4 +1,4 @@
-"""`benchmarks/peers/report.py` publishes only complete measurements, and gives no ratio for invalid ones."""
+"""`loadtest/benchmarks/peers/report.py` publishes only complete measurements, and gives no ratio for invalid ones."""
 
 import json
 import runpy
@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 REPOSITORY = Path(__file__).parents[3]
-SCRIPT = REPOSITORY / "benchmarks/peers/report.py"
+SCRIPT = REPOSITORY / "loadtest/benchmarks/peers/report.py"
 REPORT = runpy.run_path(str(SCRIPT))
 MANUAL = "docs/reference/benchmarks.md"
 

@@ -31,8 +31,8 @@ const ALLOWED_DEPENDENCIES: [(&str, &[&str]); 36] = [
     ("crates/import", &["fuzzing model s3 policy service s3-client"]),
     ("router", &["fuzzing model s3 service"]),
     // Only the executable depends on the console, so that a change to it recompiles neither the router nor the cell.
-    ("console", &["model service s3-client router"]),
-    ("dns", &["model service router"]),
+    ("router/console", &["model service s3-client router"]),
+    ("router/dns", &["model service router"]),
     ("cell/limits", &[SHARED_CRATES]),
     ("cell/index", &[SHARED_CRATES, "cell-limits"]),
     ("cell/chunks", &[SHARED_CRATES, "cell-limits"]),
@@ -54,7 +54,7 @@ const ALLOWED_DEPENDENCIES: [(&str, &[&str]); 36] = [
         &["api fuzzing model service raft-store transfer control-plane hosting agent archive import oidc"],
     ),
     // It only wires the servers together in one process.
-    ("server", &["api model service raft-store cell-limits cell router control-plane hosting agent cli"]),
+    ("bulkhead/server", &["api model service raft-store cell-limits cell router control-plane hosting agent cli"]),
     ("loadtest", &["api model"]),
     ("loadtest/drills", &["api model loadtest"]),
     // The executable only dispatches to one of these programs.
@@ -117,19 +117,7 @@ fn workspace_root() -> PathBuf {
 fn sources() -> Vec<SourceFile> {
     let workspace_root = workspace_root();
     let mut sources = Vec::new();
-    for dir in [
-        "crates",
-        "router",
-        "dns",
-        "console",
-        "server",
-        "cell",
-        "control-plane",
-        "loadtest",
-        "bulkhead",
-        "benchmarks",
-        "tests",
-    ] {
+    for dir in ["crates", "router", "cell", "control-plane", "loadtest", "bulkhead", "tests"] {
         collect_sources(&workspace_root, &workspace_root.join(dir), "rs", &mut sources);
     }
 

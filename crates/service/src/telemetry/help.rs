@@ -200,7 +200,7 @@ mod tests {
     fn help_texts_match_the_metrics_in_the_code() {
         let source_dirs = [
             "router/src",
-            "dns/src",
+            "router/dns/src",
             "cell",
             "control-plane/src",
             "control-plane/agent/src",

@@ -69,7 +69,7 @@ export function journey(name, run) {
 journey.variant = (name, run) => ALL_VARIANTS && journey(name, run);
 
 function serveFromTree(route) {
-  const path = new URL(route.request().url()).pathname.replace("/assets", "../../../../console/web");
+  const path = new URL(route.request().url()).pathname.replace("/assets", "../../../../router/console/web");
   return route.fulfill({ path: fileURLToPath(new URL(path, import.meta.url)) });
 }
 

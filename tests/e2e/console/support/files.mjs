@@ -2,8 +2,8 @@
 
 import assert from "node:assert/strict";
 import { readFile } from "node:fs/promises";
-import { hex, sha256 } from "../../../../console/web/lib/hash.js";
-import { signHeaders } from "../../../../console/web/lib/sigv4.js";
+import { hex, sha256 } from "../../../../router/console/web/lib/hash.js";
+import { signHeaders } from "../../../../router/console/web/lib/sigv4.js";
 import { press, until } from "./console.mjs";
 
 const BATCH_KEYS = 250;

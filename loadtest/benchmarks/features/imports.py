@@ -16,7 +16,7 @@ import tempfile
 import time
 from pathlib import Path
 
-sys.path.append(str(Path(__file__).resolve().parents[2] / "tests/e2e"))
+sys.path.append(str(Path(__file__).resolve().parents[3] / "tests/e2e"))
 
 from measure import MIB, alternately, compare, run, seconds
 from standalone import Server

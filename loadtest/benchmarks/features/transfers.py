@@ -1,6 +1,6 @@
 """Measures the first copy of a standby whose source cell is 100 ms away. Wrong data is an error, but a slow result is not.
 
-benchmarks/README.md describes the method.
+loadtest/benchmarks/README.md describes the method.
 """
 
 import argparse
@@ -11,7 +11,7 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-sys.path.append(str(Path(__file__).resolve().parents[2] / "tests/e2e"))
+sys.path.append(str(Path(__file__).resolve().parents[3] / "tests/e2e"))
 
 from buckets import get, put, request
 from measure import MIB, alternately, compare, run, seconds

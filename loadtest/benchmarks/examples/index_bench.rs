@@ -147,7 +147,7 @@ struct BenchIndex {
 
 impl BenchIndex {
     fn open(dir: &std::path::Path, cache_mib: Option<usize>) -> anyhow::Result<Self> {
-        let dev_blueprint = Blueprint::parse(include_str!("../../blueprints/dev.toml"))?;
+        let dev_blueprint = Blueprint::parse(include_str!("../../../blueprints/dev.toml"))?;
         let cache_bytes = cache_mib.map_or(usize::try_from(dev_blueprint.sizes.index_cache_bytes)?, |mib| mib << 20);
         let capacity =
             bulkhead_model::blueprint::Capacity { bytes: u64::MAX, objects: u64::MAX, ..dev_blueprint.capacity };

@@ -17,7 +17,7 @@ from collections import Counter, defaultdict
 from pathlib import Path
 from statistics import geometric_mean, median
 
-sys.path.append(str(Path(__file__).resolve().parents[2] / "tests/e2e"))
+sys.path.append(str(Path(__file__).resolve().parents[3] / "tests/e2e"))
 
 import psutil
 from botocore.config import Config

@@ -5,7 +5,7 @@
 //! sync of the Raft log.
 
 #[allow(dead_code, reason = "the tests use more of it")]
-#[path = "../../crates/raft-store/tests/group/cluster.rs"]
+#[path = "../../../crates/raft-store/tests/group/cluster.rs"]
 mod cluster;
 
 use cluster::{Cluster, deadline, now, put_command};

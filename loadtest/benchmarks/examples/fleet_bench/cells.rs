@@ -91,7 +91,7 @@ impl MockFleet {
 
         // Give each cell twice the account capacity that it uses, so that it stays open to new accounts.
         let capacity = format!("accounts = {}", 2 * accounts_per_cell);
-        let blueprint = include_str!("../../../blueprints/dev.toml").replace("accounts = 1000", &capacity);
+        let blueprint = include_str!("../../../../blueprints/dev.toml").replace("accounts = 1000", &capacity);
         let id_spacing = (AccountId::END - AccountId::FIRST) / (cell_count * accounts_per_cell + 2) as u64;
         let build_cell = |number: usize| {
             let ids = (0..accounts_per_cell)

@@ -11,7 +11,7 @@ from statistics import median
 
 Row = dict[str, str]
 
-ROOT = Path(__file__).resolve().parents[2]
+ROOT = Path(__file__).resolve().parents[3]
 RESULTS = Path("docs/reference/benchmarks/results.csv")
 FAIRNESS = Path("docs/reference/benchmarks/fairness.csv")
 SECONDS_MIN = 5
@@ -223,7 +223,7 @@ def insert_tables(page: str, tables: dict[str, str]) -> str:
 
 def generate_pages(root: Path, rates: list[Row], fairness: list[Row]) -> dict[Path, str]:
     if gaps := find_gaps(rates, fairness):
-        sys.exit("\n  ".join(["the results are incomplete; run benchmarks/peers/all, and then `make bench-tables RESULTS=DIR`", *gaps]))
+        sys.exit("\n  ".join(["the results are incomplete; run loadtest/benchmarks/peers/all, and then `make bench-tables RESULTS=DIR`", *gaps]))
 
     pages = {
         root / "README.md": {"summary": summary_tables(rates, fairness)},

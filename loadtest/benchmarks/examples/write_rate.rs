@@ -68,7 +68,7 @@ impl Node {
 
 fn main() -> anyhow::Result<()> {
     let Arguments { rate, minutes } = Arguments::parse();
-    let mut blueprint = Blueprint::parse(include_str!("../../blueprints/aws-small.toml"))?;
+    let mut blueprint = Blueprint::parse(include_str!("../../../blueprints/aws-small.toml"))?;
     blueprint.capacity.puts_per_second = rate;
 
     let dir = tempfile::tempdir()?;

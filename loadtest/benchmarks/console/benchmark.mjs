@@ -2,8 +2,8 @@
 //
 // The bucket has KEYS objects. One in ten is in a folder of its own below `folders/`, and the rest are in `flat/`.
 
-import { fleet, journey, setUp, signIn } from "../../tests/e2e/console/support/console.mjs";
-import { fillBucket, HIGH_LIMITS } from "../../tests/e2e/console/support/files.mjs";
+import { fleet, journey, setUp, signIn } from "../../../tests/e2e/console/support/console.mjs";
+import { fillBucket, HIGH_LIMITS } from "../../../tests/e2e/console/support/files.mjs";
 
 const KEYS = Number(process.env.KEYS);
 const FOLDERS = Math.floor(KEYS / 10);

@@ -11,7 +11,7 @@ import sys
 from contextlib import closing
 from pathlib import Path
 
-sys.path.append(str(Path(__file__).resolve().parents[2] / "tests/e2e"))
+sys.path.append(str(Path(__file__).resolve().parents[3] / "tests/e2e"))
 
 from botocore.config import Config
 from measure import MIB, alternately, compare, seconds

@@ -1,6 +1,6 @@
 """Measures deduplication, archives and copies. Each part has a new fleet. Wrong data is an error, but a slow result is not.
 
-benchmarks/README.md describes the method.
+loadtest/benchmarks/README.md describes the method.
 """
 
 import argparse
@@ -8,7 +8,7 @@ import sys
 import time
 from pathlib import Path
 
-sys.path.append(str(Path(__file__).resolve().parents[2] / "tests/e2e"))
+sys.path.append(str(Path(__file__).resolve().parents[3] / "tests/e2e"))
 
 import archives
 import buckets
