@@ -22,7 +22,6 @@ use crate::{
 use bulkhead_cell_admin::{
     AdminState,
     disks::{DiskAdoptionJob, DiskLabelJob},
-    moves::TransferService,
     summary::SummaryCollector,
 };
 use bulkhead_cell_admission::{
@@ -48,6 +47,7 @@ use bulkhead_cell_ops::{
     journal::Journals,
 };
 use bulkhead_cell_s3::{RequestGuards, S3Service, VoucherKeys};
+use bulkhead_cell_transfer::TransferService;
 use bulkhead_model::{
     EffectiveLimits, NodeId,
     api::{cell::Member, control_plane::FleetProcess},

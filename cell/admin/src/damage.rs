@@ -1,18 +1,15 @@
 //! `GET /admin/v1/lost-chunks`: lists the chunks that this node knows to be damaged on all nodes, together with the
 //! objects that use them. A chunk that several objects share is listed once for each object.
 
-use super::{
-    AdminState,
-    error::AdminError,
-    moves::damage::{
-        chunk_names::{self, ChunkOwner},
-        referencing_objects::{ReferencingObject, ReferencingObjectSearch},
-    },
-};
+use super::{AdminState, error::AdminError};
 use axum::{Json, extract::State};
 use bulkhead_cell_chunks::ChunkId;
 use bulkhead_cell_index::{keys, view::IndexView};
 use bulkhead_cell_limits::moves::LISTED_LOST_CHUNKS_MAX;
+use bulkhead_cell_transfer::damage::{
+    chunk_names::{self, ChunkOwner},
+    referencing_objects::{ReferencingObject, ReferencingObjectSearch},
+};
 use bulkhead_model::api::control_plane::DamagedObject;
 use bulkhead_transfer::damage::LostChunk;
 use std::sync::Arc;

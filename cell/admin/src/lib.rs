@@ -23,7 +23,6 @@ mod lifecycle;
 mod load;
 mod locks;
 mod members;
-pub mod moves;
 mod paused_actions;
 mod probe;
 mod purge;
@@ -39,6 +38,8 @@ mod usage;
 mod users;
 
 #[cfg(test)]
+#[expect(dead_code, reason = "the tests of transfers use the other helpers")]
+#[path = "../../transfer/src/testing.rs"]
 mod testing;
 #[cfg(test)]
 mod tests;
@@ -60,6 +61,7 @@ use bulkhead_cell_index::{
 use bulkhead_cell_jobs::{JobRunner, purge::PurgeRequests, stats::SharedJobState};
 use bulkhead_cell_limits::{ADMIN_BODY_BYTES_MAX, ADMIN_TIMEOUT, FLEET_RECOVERY_DATA_BYTES_MAX};
 use bulkhead_cell_ops::{NodeContext, faults::FaultInjector};
+use bulkhead_cell_transfer::{TransferService, tickets};
 use bulkhead_model::{Az, CellId, EffectiveLimits, NodeId, blueprint::Capacity};
 use bulkhead_raft_store::{MembershipError, StoreError};
 use bulkhead_service::{
@@ -71,7 +73,6 @@ use bulkhead_service::{
 };
 use error::AdminError;
 pub use gauges::with_gauges;
-use moves::TransferService;
 pub use reserved_capacity::ReservedCapacity;
 use std::{net::SocketAddr, sync::Arc};
 use tokio::time::Instant;
@@ -186,7 +187,7 @@ impl AdminState {
 /// Returns all routes of the admin listener: the API, which requires `token`, and the health routes, which are public.
 /// Only the transfer route also accepts tickets (temporary permissions of transfer workers).
 pub fn routes(admin: AdminState, token: Token, metrics: Metrics) -> Router {
-    let auth_state = moves::tickets::AuthState::new(&admin.properties.cell, token.clone(), admin.env.clock.clone());
+    let auth_state = tickets::AuthState::new(&admin.properties.cell, token.clone(), admin.env.clock.clone());
     let transfer_routes = admin
         .transfer_service
         .clone()
@@ -269,10 +270,10 @@ pub fn routes(admin: AdminState, token: Token, metrics: Metrics) -> Router {
             listed!("/admin/v1/accounts/{account}/keys/{key}"),
             put(accounts::put_access_key).delete(accounts::delete_access_key),
         )
-        .route(listed!(bulkhead_transfer::ticket::PUBLIC_KEY_PATH), post(moves::key_pair::public_key))
+        .route(listed!(bulkhead_transfer::ticket::PUBLIC_KEY_PATH), post(secrets::public_key))
         .route_layer(from_fn_with_state(admin.clone(), fleet::reject_other_fleets))
         .route_layer(from_fn_with_state(Arc::<[Token]>::from([token]), auth::require_token))
-        .merge(transfer_routes.route_layer(from_fn_with_state(auth_state, moves::tickets::authenticate)))
+        .merge(transfer_routes.route_layer(from_fn_with_state(auth_state, tickets::authenticate)))
         .layer(DefaultBodyLimit::max(ADMIN_BODY_BYTES_MAX))
         .with_state(admin)
         .merge(health_routes)

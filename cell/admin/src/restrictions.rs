@@ -1,9 +1,7 @@
 //! Exchanges the restrictions of accounts with the control plane, and applies them when a copy of an account is
 //! activated. A restriction records a change, such as revoked access, that a failover or recovery must not undo.
 
-use super::{
-    AdminState, accounts::parse_id, error::AdminError, fleet::PageQuery, moves::replicas::all_replication_queues,
-};
+use super::{AdminState, accounts::parse_id, error::AdminError, fleet::PageQuery};
 use axum::{
     Json, Router,
     extract::{DefaultBodyLimit, Path, Query, State},
@@ -17,6 +15,7 @@ use bulkhead_cell_index::{
     view::IndexView,
 };
 use bulkhead_cell_limits::{ACCOUNTS_NEEDING_ACTION_MAX, RESTRICTIONS_BODY_BYTES_MAX, RESTRICTIONS_PAGE_BYTES};
+use bulkhead_cell_transfer::replicas::all_replication_queues;
 use bulkhead_model::{
     AccountId,
     api::cell::{AccountRestrictions, AccountsNeedingAction, ActivateCopy},

@@ -1,9 +1,10 @@
-//! Replaces the secrets that the cell's index stores.
+//! Replaces the secrets that the cell's index stores, and serves the public key for transfers.
 
 use crate::{AdminState, error::AdminError};
 use axum::{
     Json,
     extract::{Path, State},
+    response::{IntoResponse as _, Response},
 };
 use bulkhead_cell_index::{
     cell_key::{self, CellKey},
@@ -15,12 +16,24 @@ use bulkhead_cell_index::{
 use bulkhead_cell_limits::encryption::{REENCRYPTED_ACCOUNTS_PER_CALL_MAX, REENCRYPTIONS_PER_COMMAND_MAX};
 use bulkhead_model::{
     AccountId, Timestamp,
-    api::cell::RotateCellSecrets,
+    api::{cell::RotateCellSecrets, error::ApiError},
     restrictions::{Rekey, Restriction, Restrictions, SecretFilter},
 };
 use bulkhead_raft_store::{StateReader, StoreError};
 use bulkhead_service::env::Rng;
 use http::StatusCode;
+
+/// `POST /admin/v1/public-key`
+pub(super) async fn public_key(State(admin): State<AdminState>) -> Result<Response, AdminError> {
+    // This error tells the caller that it may try another node.
+    admin.index.linearizable_view(admin.deadline()).await?;
+    Ok(match admin.transfer_service.public_key().await {
+        Ok(key) => Json(key).into_response(),
+        Err(error) => {
+            (StatusCode::SERVICE_UNAVAILABLE, Json(ApiError::new("unavailable", error.to_string()))).into_response()
+        }
+    })
+}
 
 pub(super) async fn rotate(
     State(admin): State<AdminState>,

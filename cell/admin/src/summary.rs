@@ -77,7 +77,7 @@ async fn node_summary(State(collector): State<Arc<SummaryCollector>>) -> Result<
         .node_context
         .env
         .tasks
-        .run_blocking_work(move || crate::moves::replication_sources::sources_digest(&view))
+        .run_blocking_work(move || bulkhead_cell_transfer::replication_sources::sources_digest(&view))
         .await;
 
     // An error can be ignored here. If the summary has no digest of the accounts that use bucket replication, the

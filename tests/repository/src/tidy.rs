@@ -15,7 +15,7 @@ const FILE_LINES_MAX: usize = 600;
 const SHARED_CRATES: &str = "fuzzing model s3 policy service raft-store transfer md5 pieces oidc";
 
 /// The directory of each crate, and the workspace crates that it and its tests may depend on.
-const ALLOWED_DEPENDENCIES: [(&str, &[&str]); 36] = [
+const ALLOWED_DEPENDENCIES: [(&str, &[&str]); 37] = [
     ("crates/fuzzing", &[]),
     ("crates/model", &["fuzzing"]),
     ("crates/md5", &[]),
@@ -40,7 +40,11 @@ const ALLOWED_DEPENDENCIES: [(&str, &[&str]); 36] = [
     ("cell/ops", &[SHARED_CRATES, "cell-limits cell-index cell-chunks cell-admission"]),
     ("cell/s3", &[SHARED_CRATES, "cell-limits cell-index cell-admission cell-ops"]),
     ("cell/jobs", &[SHARED_CRATES, "cell-limits cell-index cell-chunks cell-admission cell-ops"]),
-    ("cell/admin", &[SHARED_CRATES, "cell-limits cell-index cell-chunks cell-admission cell-ops cell-jobs"]),
+    ("cell/transfer", &[SHARED_CRATES, "cell-limits cell-index cell-chunks cell-ops"]),
+    (
+        "cell/admin",
+        &[SHARED_CRATES, "cell-limits cell-index cell-chunks cell-admission cell-ops cell-jobs cell-transfer"],
+    ),
     ("cell", &[SHARED_CRATES, CELL_CRATES, "router s3-client"]),
     // The router and the cell do not depend on this crate, so that a change to the operator API recompiles neither.
     ("control-plane/api", &["model"]),
@@ -68,7 +72,8 @@ const ALLOWED_DEPENDENCIES: [(&str, &[&str]); 36] = [
         &[SHARED_CRATES, CELL_CRATES, "api pieces cell router control-plane hosting worker cli import loadtest"],
     ),
 ];
-const CELL_CRATES: &str = "cell-limits cell-index cell-chunks cell-admission cell-ops cell-s3 cell-jobs cell-admin";
+const CELL_CRATES: &str =
+    "cell-limits cell-index cell-chunks cell-admission cell-ops cell-s3 cell-jobs cell-transfer cell-admin";
 
 /// The dependencies in [`ALLOWED_DEPENDENCIES`] that are allowed only as dev-dependencies.
 const TEST_ONLY_DEPENDENCIES: [(&str, &str); 2] = [("control-plane", "agent"), ("control-plane/agent", "worker")];

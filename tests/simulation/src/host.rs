@@ -16,7 +16,6 @@ use crate::{
     net::{AckKind, HostId, Network, PEER_PORT, S3_PORT, SimTransport, host_address},
 };
 use bulkhead_cell::{clock, node};
-use bulkhead_cell_admin::moves::TransferService;
 use bulkhead_cell_admission::{
     quarantine::Quarantine,
     rates::{RateLimiter, exchange::RateShareExchange},
@@ -36,6 +35,7 @@ use bulkhead_cell_jobs::{
 };
 use bulkhead_cell_ops::{NodeContext, control_plane_client::ControlPlaneClient, encryption::Keyring};
 use bulkhead_cell_s3::RequestGuards;
+use bulkhead_cell_transfer::TransferService;
 use bulkhead_model::{Blueprint, NodeId, Timestamp, api::cell::Member, blueprint::Redundancy, routing::NodeRoute};
 use bulkhead_raft_store::{MemoryDisk, Replica, ReplicaConfig, memory::DiskCounters};
 use bulkhead_service::{

@@ -6,7 +6,6 @@ use super::{
     encryption::{account_key, account_key_encryption, create_key_command},
     moves::{AccountCopier, FEED_CONSUMER, target_cell},
 };
-use bulkhead_cell_admin::moves::{damage::chunk_names, export};
 use bulkhead_cell_chunks::ChunkId;
 use bulkhead_cell_index::{
     command::{BucketChange, Command, PutObject},
@@ -17,6 +16,7 @@ use bulkhead_cell_index::{
         upload_id,
     },
 };
+use bulkhead_cell_transfer::{damage::chunk_names, export};
 
 /// Writes a version of the key `k`, always with the same size and ETag. Returns its first chunk.
 fn put_version(test_index: &mut TestIndex, bucket: BucketId, is_encrypted: bool) -> ChunkId {

@@ -6,7 +6,6 @@ use super::{
     encryption::{account_key, account_key_encryption, create_key_command},
     feeds::complete_bucket_digests,
 };
-use bulkhead_cell_admin::moves::{digests, export, origins::ReusableBlobs, translate};
 use bulkhead_cell_index::{
     cell_key::CellKey,
     command::{Command, CommandEnvelope, CommandResponse, ObjectChange, PutObject, Rejection},
@@ -14,6 +13,7 @@ use bulkhead_cell_index::{
     move_state::{self, MoveCommand, UNSERVED_EPOCH},
     testing::{START_TIME, TestIndex, account, consistency, create_bucket, delete_objects, put_account},
 };
+use bulkhead_cell_transfer::{digests, export, origins::ReusableBlobs, translate};
 use bulkhead_model::{ClaimId, Epoch};
 use bulkhead_transfer::{
     PresenceCommand,

@@ -7,7 +7,6 @@ use super::{
     moves::{AccountCopier, FEED_CONSUMER, account_digests, change_presence_command, target_cell},
     put_inline,
 };
-use bulkhead_cell_admin::moves::standby::unsent_changes;
 use bulkhead_cell_index::{
     command::{Command, CommandEnvelope, ObjectChange},
     feed,
@@ -18,6 +17,7 @@ use bulkhead_cell_index::{
     version_lookup::{self, StoredVersion},
 };
 use bulkhead_cell_limits::feeds::FEED_CONSUMER_IDLE_TIMEOUT;
+use bulkhead_cell_transfer::standby::unsent_changes;
 use bulkhead_model::Epoch;
 use bulkhead_transfer::{AccountPresence, PresenceCommand};
 

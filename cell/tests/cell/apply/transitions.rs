@@ -8,7 +8,6 @@ use super::{
     put_chunked,
     replicas::create_replicated_bucket,
 };
-use bulkhead_cell_admin::moves::standby::unsent_changes;
 use bulkhead_cell_index::{
     coding::ErasureCodingDueTime,
     command::{BucketChange, Command, CommandResponse, LifecycleActionOutcome, ObjectChange, PutObject},
@@ -24,6 +23,7 @@ use bulkhead_cell_index::{
     },
     transition::{DueTransition, Transition, TransitionSchedule},
 };
+use bulkhead_cell_transfer::standby::unsent_changes;
 use bulkhead_model::erasure::ErasureConfig;
 
 const OBJECT_BYTES: u64 = 1 << 20;

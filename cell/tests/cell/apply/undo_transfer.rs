@@ -8,10 +8,6 @@ use super::{
     moves::{AccountCopier, change_presence_command, target_cell},
     random_histories::{ReferenceModel, step_strategy},
 };
-use bulkhead_cell_admin::moves::{
-    origins::ReusableBlobs,
-    undo::{export, translate, undo_transfer_command},
-};
 use bulkhead_cell_index::{
     account_scan,
     apply::{IndexStateMachine, ref_counts},
@@ -28,6 +24,10 @@ use bulkhead_cell_index::{
         },
     },
     undo::{self, UndoCommand, UndoSize, transfer::UndoLogTransfer},
+};
+use bulkhead_cell_transfer::{
+    origins::ReusableBlobs,
+    undo::{export, translate, undo_transfer_command},
 };
 use bulkhead_model::{Epoch, Timestamp, blueprint::Capacity};
 use bulkhead_transfer::PresenceCommand;

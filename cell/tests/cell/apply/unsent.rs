@@ -10,7 +10,6 @@ use super::{
     moves::{AccountCopier, FEED_CONSUMER, change_presence_command, target_cell},
     put_chunked,
 };
-use bulkhead_cell_admin::moves::unsent_writes::search;
 use bulkhead_cell_index::{
     bucket_import::{BucketImportAction, BucketImportCommand},
     command::{
@@ -28,6 +27,7 @@ use bulkhead_cell_index::{
     version::{ClientVersionId, Retention, RetentionMode, Version, VersionAttributes, VersionId},
     version_lookup::{self, StoredVersion},
 };
+use bulkhead_cell_transfer::unsent_writes::search;
 use bulkhead_model::{Epoch, Timestamp};
 use bulkhead_transfer::{PresenceCommand, call, unsent_writes::SearchCursor};
 use std::time::Duration;

@@ -2,7 +2,7 @@
 //! lost the account, to a hidden bucket in the account's new cell.
 //!
 //! The version keeps its encryption if the new cell has the same keys. Keys created or rotated shortly before the
-//! failover may be missing there. A version with a manifest is [flattened](crate::moves::flatten), so the copy does not
+//! failover may be missing there. A version with a manifest is [flattened](crate::flatten), so the copy does not
 //! depend on any blob that the new cell has.
 
 use super::{
@@ -10,7 +10,7 @@ use super::{
     received::{ReceivedUnsentWrites, UnsentWriteId},
     search::{self, VersionDescriptor},
 };
-use crate::moves::{
+use crate::{
     TransferService, error::TransferError, objects::IncomingObject, replicas::OutgoingObject, secrets::MessageKind,
     tickets::bucket_owner,
 };
@@ -211,7 +211,7 @@ impl TransferService {
     /// Returns the account key, with a view that contains it. If the account has no key in this cell, stores
     /// `fallback_secret` as its key first. After a failover, this happens if the account's first write never reached
     /// the standby.
-    pub(in crate::moves) async fn get_or_init_account_key(
+    pub(crate) async fn get_or_init_account_key(
         &self,
         account: AccountId,
         fallback_secret: &Secret,

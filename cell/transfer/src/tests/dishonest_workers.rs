@@ -4,7 +4,7 @@ use super::{
     BUCKET, FEED_CONSUMER, LARGE_OBJECT_BYTES, TestCell, account, random_body,
     tickets::{COPY_START_EPOCH, IMPORT_GRANT, assert_rejected, cell_id, export_grant, ticket_claims, ticket_key},
 };
-use crate::moves::damage::chunk_names;
+use crate::damage::chunk_names;
 use bulkhead_cell_chunks::ChunkId;
 use bulkhead_cell_index::{
     command::{BucketChange, Command},

@@ -2,7 +2,7 @@
 //! bytes is reached, for uploads and for every kind of import.
 
 use super::{BUCKET, MACHINE_TOKEN, TestCell, account, random_body};
-use crate::moves::objects::IncomingObject;
+use crate::objects::IncomingObject;
 use bulkhead_cell_index::{
     format,
     record::{Layout, Object},

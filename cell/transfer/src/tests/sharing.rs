@@ -1,7 +1,7 @@
 //! Tests of transferring objects that share blobs.
 
 use super::{BUCKET, LARGE_OBJECT_BYTES, TestCell, random_body};
-use crate::moves::{error::TransferError, export::TransferPage, translate};
+use crate::{error::TransferError, export::TransferPage, translate};
 use bulkhead_cell_index::{
     command::{Command, PutObject, Rejection},
     format, keys,

@@ -8,7 +8,7 @@
 //! ```
 //!
 //! The control plane makes all decisions. Every change here is an index command, which the index validates against the
-//! account's presence (served, fenced, a copy or absent). This module must not know about other cells.
+//! account's presence (served, fenced, a copy or absent). This crate must not know about other cells.
 
 mod activate_outdated;
 mod backup;
@@ -22,7 +22,7 @@ mod discard;
 mod error;
 pub mod export;
 mod flatten;
-pub(crate) mod key_pair;
+mod key_pair;
 mod objects;
 pub mod origins;
 mod pending_imports;
@@ -38,8 +38,10 @@ mod signed_digests;
 mod spill;
 pub mod standby;
 #[cfg(test)]
+mod testing;
+#[cfg(test)]
 mod tests;
-pub(crate) mod tickets;
+pub mod tickets;
 pub mod translate;
 pub mod undo;
 pub mod unsent_writes;
@@ -108,7 +110,7 @@ pub struct TransferService {
     exported_blobs: Arc<Mutex<tickets::ExportedBlobs>>,
     pending_imports: Arc<PendingImports>,
     chain_scans: Arc<chain_scans::ChainScans>,
-    pub(crate) referencing_object_search: Arc<damage::referencing_objects::ReferencingObjectSearch>,
+    pub referencing_object_search: Arc<damage::referencing_objects::ReferencingObjectSearch>,
     received_unsent_writes: unsent_writes::received::ReceivedUnsentWrites,
     /// The private key for transfers out of an expelled node. Created on first use.
     expelled_node_key: Arc<OnceLock<[u8; 32]>>,

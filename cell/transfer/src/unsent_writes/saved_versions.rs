@@ -3,7 +3,7 @@
 //! originally written to.
 
 use super::permanent_error;
-use crate::moves::{TransferService, error::TransferError};
+use crate::{TransferService, error::TransferError};
 use bulkhead_cell_index::{
     command::{Command, Rejection},
     encryption::EncryptionKeyKind,

@@ -7,7 +7,7 @@
 //! contents, and encrypting it again does not reuse a nonce for different data.
 
 use super::chunk_names;
-use crate::moves::{TransferService, error::TransferError};
+use crate::{TransferService, error::TransferError};
 use bulkhead_cell_chunks::ChunkId;
 use bulkhead_cell_index::{command::Rejection, keys, manifest::SourceBlob, sharing, view::IndexView};
 use bulkhead_cell_ops::{

@@ -1,4 +1,5 @@
-//! Builds a cell without a network for this crate's tests: an index of one node, and chunk stores on simulated disks.
+//! Builds a cell without a network for the tests of this crate and of the admin API: an index of one node, and chunk
+//! stores on simulated disks.
 
 use bulkhead_cell_chunks::{
     ChunkStore, LocalStoreConfig, Topology, disk::FaultyDisk, peer_transport::LoopbackTransport,

@@ -1,7 +1,7 @@
 //! Tests of importing single objects into a bucket of an account that the cell serves.
 
 use super::{BUCKET, LARGE_OBJECT_BYTES, TestCell, account, random_body};
-use crate::moves::{error::TransferError, objects::IncomingObject};
+use crate::{error::TransferError, objects::IncomingObject};
 use bulkhead_cell_index::{
     record::{Layout, Object},
     replication::IncomingVersion,

@@ -6,7 +6,7 @@
 //! an operator abandons these objects.
 
 use super::search::VersionLocation;
-use crate::moves::error::TransferError;
+use crate::error::TransferError;
 use bulkhead_cell_index::{
     format,
     keys::{self, entry_with_prefix},

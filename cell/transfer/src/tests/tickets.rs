@@ -5,7 +5,7 @@ use super::{
     BUCKET, FEED_CONSUMER, LARGE_OBJECT_BYTES, MACHINE_TOKEN, TestCell, account, create_bucket, put_account,
     random_body,
 };
-use crate::moves::{
+use crate::{
     TransferService,
     error::TransferError,
     export::TransferPage,

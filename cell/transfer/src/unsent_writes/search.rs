@@ -6,7 +6,7 @@ use super::{
     messages::{self, UnsentMessages},
     named_keys, overwritten, permanent_error,
 };
-use crate::moves::{error::TransferError, export::first_bucket_from};
+use crate::{error::TransferError, export::first_bucket_from};
 use bulkhead_cell_index::{
     account_scan,
     command::Rejection,

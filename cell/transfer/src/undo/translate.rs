@@ -7,7 +7,7 @@
 //! [reusable](ReusableBlobs) blobs of other object keys.
 
 use super::export::UndoTransferPage;
-use crate::moves::{error::TransferError, origins::ReusableBlobs};
+use crate::{error::TransferError, origins::ReusableBlobs};
 use bulkhead_cell_index::{
     apply::ref_counts,
     command::Rejection,

@@ -1,7 +1,7 @@
 //! Tests of listing the accounts that use bucket replication, and their replication queues.
 
 use super::{BUCKET, TestCell, random_body};
-use crate::moves::replication_sources;
+use crate::replication_sources;
 use bulkhead_cell_index::{
     command::{BucketChange, Command},
     testing::{account, replication::replication_config},

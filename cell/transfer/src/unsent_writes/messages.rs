@@ -9,7 +9,7 @@ use super::{
     permanent_error,
     received::{ReceivedUnsentWrites, UnsentWriteId},
 };
-use crate::moves::{TransferService, error::TransferError};
+use crate::{TransferService, error::TransferError};
 use bulkhead_cell_index::{
     command::{Command, Rejection},
     feed::RowChange,

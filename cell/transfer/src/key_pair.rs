@@ -5,23 +5,14 @@
 //! that can derive cell keys.
 
 use super::{TransferService, error::TransferError};
-use crate::{AdminState, error::AdminError};
-use axum::{
-    Json,
-    extract::State,
-    response::{IntoResponse as _, Response},
-};
 use bulkhead_cell_index::{
     command::Command,
-    format::V14,
     keys,
     move_state::{MoveCommand, TransferPrivateKey},
 };
 use bulkhead_cell_limits::moves::SHARED_SECRETS_MAX;
-use bulkhead_model::api::error::ApiError;
 use bulkhead_raft_store::StoreError;
 use bulkhead_transfer::ticket::{PublicKey, TicketError};
-use http::StatusCode;
 use x25519_dalek::StaticSecret;
 
 /// The secret that this cell shares with each peer, and the private key from which it was computed.
@@ -30,23 +21,9 @@ pub(super) type SharedSecrets = std::collections::BTreeMap<PublicKey, (TransferP
 /// The associated data for encrypting the private key. It is part of the stored format and must not change.
 const ASSOCIATED_DATA: &[u8] = b"private key for transfers";
 
-/// `POST /admin/v1/public-key`
-pub(crate) async fn public_key(State(admin): State<AdminState>) -> Result<Response, AdminError> {
-    // Do a linearizable read first. A lagging node could otherwise see an outdated storage format and fail the check
-    // below.
-    admin.index.linearizable_view(admin.deadline()).await?;
-    admin.require_format(V14)?;
-    Ok(match admin.transfer_service.public_key().await {
-        Ok(key) => Json(key).into_response(),
-        Err(error) => {
-            (StatusCode::SERVICE_UNAVAILABLE, Json(ApiError::new("unavailable", error.to_string()))).into_response()
-        }
-    })
-}
-
 impl TransferService {
     /// Returns the cell's public key, and creates the key pair if it does not exist yet.
-    pub(super) async fn public_key(&self) -> Result<PublicKey, TransferError> {
+    pub async fn public_key(&self) -> Result<PublicKey, TransferError> {
         if self.private_key().await?.is_none() {
             self.execute(Command::Move(MoveCommand::CreateTransferPrivateKey(self.new_private_key()))).await?;
         }
@@ -56,7 +33,7 @@ impl TransferService {
         Ok(PublicKey(x25519_dalek::PublicKey::from(&private_key).to_bytes()))
     }
 
-    pub(crate) fn new_private_key(&self) -> TransferPrivateKey {
+    pub fn new_private_key(&self) -> TransferPrivateKey {
         TransferPrivateKey(self.node.cell_key.encrypt_bytes(&self.node.env.rng, &self.random_secret(), ASSOCIATED_DATA))
     }
 
@@ -88,7 +65,7 @@ impl TransferService {
 
     /// Returns the public key that this node uses after a recovery has expelled it from its cell. The node generates
     /// its own key pair, because its index may not contain the cell's key pair and can no longer be written.
-    pub(crate) fn expelled_node_public_key(&self) -> PublicKey {
+    pub fn expelled_node_public_key(&self) -> PublicKey {
         PublicKey(x25519_dalek::PublicKey::from(&self.expelled_node_private_key()).to_bytes())
     }
 

@@ -5,7 +5,7 @@
 //! messages again.
 
 use super::{UnsentPayload, messages, search};
-use crate::moves::error::TransferError;
+use crate::error::TransferError;
 use bulkhead_cell_index::{
     command::Rejection, move_state::UNSERVED_EPOCH, record::Etag, unsent::UnsentVersion, view::IndexView,
 };
@@ -33,7 +33,7 @@ impl UnsentWriteId {
 type ReceivedWriteKey = (AccountId, Epoch, UnsentWriteId);
 
 #[derive(Debug, Clone, Default)]
-pub(in crate::moves) struct ReceivedUnsentWrites(Arc<Mutex<BTreeSet<ReceivedWriteKey>>>);
+pub(crate) struct ReceivedUnsentWrites(Arc<Mutex<BTreeSet<ReceivedWriteKey>>>);
 
 impl ReceivedUnsentWrites {
     pub(super) fn key(

@@ -5,7 +5,7 @@
 //! so that an ordinary call to the recovered cell never gets an outdated response.
 
 use super::{permanent_error, search};
-use crate::moves::{TransferService, encode_response, error::TransferError, tickets::Caller};
+use crate::{TransferService, encode_response, error::TransferError, tickets::Caller};
 use bulkhead_cell_chunks::ChunkId;
 use bulkhead_model::AccountId;
 use bulkhead_transfer::{
@@ -16,7 +16,7 @@ use bulkhead_transfer::{
 use bytes::Bytes;
 
 impl TransferService {
-    pub(in crate::moves) async fn handle_call_on_expelled_node(
+    pub(crate) async fn handle_call_on_expelled_node(
         mut self,
         caller: Caller,
         account: AccountId,

@@ -1,7 +1,7 @@
 //! Tests of the calls that preserve writes that a cell had not sent to the standby before a failover.
 
 use super::{MACHINE_TOKEN, TestCell, random_body};
-use crate::moves::{replicas::OutgoingObject, secrets::MessageKind};
+use crate::{replicas::OutgoingObject, secrets::MessageKind};
 use bulkhead_cell_index::{
     command::Command,
     identity::AccountConfigChange,

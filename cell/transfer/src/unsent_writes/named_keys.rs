@@ -5,7 +5,7 @@
 //! failover. Keys are copied before object versions, so that each version can stay encrypted with its KMS key.
 
 use super::permanent_error;
-use crate::moves::{TransferService, error::TransferError};
+use crate::{TransferService, error::TransferError};
 use bulkhead_cell_index::{
     command::{Command, Rejection},
     encryption::NamedKeyId,

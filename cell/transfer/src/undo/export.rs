@@ -4,7 +4,7 @@
 //! Undo records are ordered by time, then by item (the object, setting or identity that changed). Records of the
 //! current millisecond are left for a later page, because new ones could still sort before the last one read.
 
-use crate::moves::{error::TransferError, export::counted_blob_bytes};
+use crate::{error::TransferError, export::counted_blob_bytes};
 use bulkhead_cell_index::{
     command::Rejection,
     format::{self, Record, V14},

@@ -3,7 +3,7 @@
 //! *origin*: the id under which the blob was encrypted, which is the same in all cells. These functions have no side
 //! effects.
 
-use crate::moves::{export::TransferPage, origins, spill};
+use crate::{export::TransferPage, origins, spill};
 use bulkhead_cell_chunks::ChunkId;
 use bulkhead_cell_index::{
     account_scan,
