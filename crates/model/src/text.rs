@@ -10,14 +10,20 @@ pub fn format_bytes(bytes: u64) -> String {
 
 /// A duration in its two largest units, such as `3m 20s`. Milliseconds appear only below one second.
 pub fn format_duration(duration: Duration) -> String {
-    let rounded = match duration.as_secs() {
-        0 => Duration::from_millis(duration.subsec_millis().into()),
-        seconds @ 1..3_600 => Duration::from_secs(seconds),
-        seconds @ 3_600..172_800 => Duration::from_secs(seconds / 60 * 60),
-        // Format days here, because `humantime` would switch to months of 30.44 days.
-        seconds => return format_count(seconds / 86_400, "day"),
+    let seconds = duration.as_secs();
+    let days = seconds / 86_400;
+    let hours = seconds / 3_600 % 24;
+    let minutes = seconds / 60 % 60;
+
+    let amounts: &[(u64, &str)] = match seconds {
+        0 if duration.subsec_millis() == 0 => return "0s".to_owned(),
+        0 => return format!("{}ms", duration.subsec_millis()),
+        1..3_600 => &[(minutes, "m"), (seconds % 60, "s")],
+        3_600..172_800 => &[(days, "day"), (hours, "h"), (minutes, "m")],
+        _ => return format_count(days, "day"),
     };
-    humantime::format_duration(rounded).to_string().split(' ').take(2).collect::<Vec<_>>().join(" ")
+    let largest = amounts.iter().filter(|(amount, _)| *amount > 0).take(2);
+    largest.map(|(amount, unit)| format!("{amount}{unit}")).collect::<Vec<_>>().join(" ")
 }
 
 /// A number and a noun with a regular plural, such as `1 router` or `2 kept copies`.
@@ -51,6 +57,13 @@ mod tests {
         let formatted =
             [52, 1_900, 200_000, 7_205_000, 45 * 86_400_000].map(|ms| format_duration(Duration::from_millis(ms)));
         assert_eq!(formatted, ["52ms", "1s", "3m 20s", "2h", "45 days"]);
+    }
+
+    #[test]
+    fn durations_omit_empty_units() {
+        let formatted = [0, 60, 3_599, 3_661, 86_400, 86_700, 172_799, 172_800]
+            .map(|seconds| format_duration(Duration::from_secs(seconds)));
+        assert_eq!(formatted, ["0s", "1m", "59m 59s", "1h 1m", "1day", "1day 5m", "1day 23h", "2 days"]);
     }
 
     #[test]

@@ -9,6 +9,8 @@ use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD as BASE64};
 use bulkhead_model::Timestamp;
 use jsonwebtoken::{Algorithm, TokenData, dangerous::insecure_decode};
 use serde_json::{Map, Value};
+use std::time::Duration;
+use time::{OffsetDateTime, macros::format_description};
 
 /// The supported signature algorithms. `none` is excluded because it proves nothing, and symmetric algorithms because
 /// an issuer publishes only public keys.
@@ -201,5 +203,19 @@ fn scalar_to_string(value: &Value) -> Option<String> {
 fn format_time(seconds: u64) -> String {
     /// The end of the year 9999, the last time that RFC 3339 can express.
     const LAST_SECOND: u64 = 253_402_300_799;
-    humantime::format_rfc3339_millis(Timestamp(seconds.min(LAST_SECOND) * 1_000).into()).to_string()
+
+    let time = OffsetDateTime::UNIX_EPOCH + Duration::from_secs(seconds.min(LAST_SECOND));
+    time.format(format_description!("[year]-[month]-[day]T[hour]:[minute]:[second].000Z"))
+        .expect("a date with a time has every component of this format")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn times_have_milliseconds_and_end_with_the_year_9999() {
+        let formatted = [9, 1_800_000_000, u64::MAX].map(format_time);
+        assert_eq!(formatted, ["1970-01-01T00:00:09.000Z", "2027-01-15T08:00:00.000Z", "9999-12-31T23:59:59.000Z"]);
+    }
 }
