@@ -2,6 +2,7 @@
 //! is visible.
 
 use crate::limits::{CRASH_LOOP_THRESHOLD, RESTART_PAUSE, RESTART_PAUSE_MAX};
+use bulkhead_model::backoff;
 use std::{collections::HashMap, time::Duration};
 use tokio::time::Instant;
 
@@ -56,8 +57,7 @@ impl RestartBackoff {
 }
 
 fn restart_delay(consecutive_crashes: u32) -> Duration {
-    let factor = 2u32.checked_pow(consecutive_crashes.saturating_sub(1)).unwrap_or(u32::MAX);
-    RESTART_PAUSE.saturating_mul(factor).min(RESTART_PAUSE_MAX)
+    backoff::exponential(RESTART_PAUSE, consecutive_crashes.saturating_sub(1), RESTART_PAUSE_MAX)
 }
 
 #[cfg(test)]

@@ -9,6 +9,7 @@ use crate::{
     },
 };
 use base64::{Engine as _, engine::general_purpose::STANDARD as BASE64};
+use bulkhead_model::backoff;
 use bulkhead_pieces::frame::{self, Encoding};
 use bulkhead_s3_client::{
     Request, Signer,
@@ -81,7 +82,7 @@ impl BucketClient {
     }
 
     pub(crate) fn back_off(&self, attempts: u32) {
-        let pause = RETRY_PAUSE_MIN.saturating_mul(2_u32.saturating_pow(attempts)).min(RETRY_PAUSE_MAX);
+        let pause = backoff::exponential(RETRY_PAUSE_MIN, attempts, RETRY_PAUSE_MAX);
         self.runtime.block_on(async { tokio::time::sleep(pause + self.env.rng.jitter(pause / 2)).await });
     }
 }

@@ -1,6 +1,7 @@
 //! Decides whether a failed operation is retried, and pauses before the retry.
 
 use crate::{Error, Result, limits};
+use bulkhead_model::backoff;
 use bulkhead_service::Env;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -21,8 +22,7 @@ impl<'e> Retries<'e> {
 
     /// Waits until the next attempt is due, or returns `error` if there should be none.
     pub async fn pause_or_fail(&mut self, error: Error) -> Result<()> {
-        let pause = limits::RETRY_PAUSE_MIN.saturating_mul(2_u32.saturating_pow(self.failures));
-        let pause = pause.min(limits::RETRY_PAUSE_MAX);
+        let pause = backoff::exponential(limits::RETRY_PAUSE_MIN, self.failures, limits::RETRY_PAUSE_MAX);
         self.failures += 1;
 
         let now = self.env.clock.now();

@@ -4,6 +4,7 @@
 
 pub mod account_limits;
 pub mod api;
+pub mod backoff;
 pub mod blueprint;
 mod blueprint_sizes;
 pub mod certification;

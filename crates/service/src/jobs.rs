@@ -7,7 +7,10 @@ use crate::{
     Env,
     limits::{JOB_RETRY_DELAY_MAX, JOB_RETRY_DELAY_MIN},
 };
-use bulkhead_model::api::cell::{JobFailure, JobState, JobStatus};
+use bulkhead_model::{
+    api::cell::{JobFailure, JobState, JobStatus},
+    backoff,
+};
 use futures::future::OptionFuture;
 use parking_lot::Mutex;
 use std::{collections::BTreeMap, fmt::Display, sync::Arc, time::Duration};
@@ -168,7 +171,7 @@ impl JobRunner {
             tracing::debug!(job, why = reason, ?failures, "a background job failed again");
         }
 
-        backoff(failures.unwrap_or(1), &self.env)
+        retry_pause(failures.unwrap_or(1), &self.env)
     }
 
     fn update_status<T>(&self, job: &'static str, change: impl FnOnce(&mut JobStatus) -> T) -> Option<T> {
@@ -178,8 +181,8 @@ impl JobRunner {
 
 /// Returns the pause after this many consecutive failures. Its upper bound doubles with each failure, up to a maximum,
 /// and the pause is a random value between half of that bound and the bound.
-fn backoff(failures: u32, env: &Env) -> Duration {
-    let max_pause = JOB_RETRY_DELAY_MIN.saturating_mul(1 << failures.min(16)).min(JOB_RETRY_DELAY_MAX);
+fn retry_pause(failures: u32, env: &Env) -> Duration {
+    let max_pause = backoff::exponential(JOB_RETRY_DELAY_MIN, failures, JOB_RETRY_DELAY_MAX);
     max_pause / 2 + env.rng.jitter(max_pause / 2)
 }
 
@@ -342,7 +345,7 @@ mod tests {
         let env = Env::for_tests(1);
         for failures in 1..40 {
             let bound = JOB_RETRY_DELAY_MIN.saturating_mul(1 << failures.min(16)).min(JOB_RETRY_DELAY_MAX);
-            let pause = backoff(failures, &env);
+            let pause = retry_pause(failures, &env);
             assert!((bound / 2..=bound).contains(&pause), "{failures}: {pause:?}");
         }
     }

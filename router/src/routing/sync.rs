@@ -9,6 +9,7 @@ use crate::limits;
 use bulkhead_model::{
     RoutingTable,
     api::control_plane::{ROUTING_LONG_POLL_SECONDS, RoutingChanges},
+    backoff,
     routing::{MalformedTable, TableDigest, binary},
 };
 use bulkhead_service::{
@@ -82,7 +83,9 @@ impl TableSync {
                     metrics::counter!("bulkhead_router_table_sync_failures_total").increment(1);
                     tracing::warn!(%error, failures, version = self.table.snapshot().version, "could not update the routing table");
 
-                    let pause = self.env.rng.jitter(backoff(failures));
+                    let pause_max =
+                        backoff::exponential(limits::SYNC_BACKOFF_INITIAL, failures - 1, limits::SYNC_BACKOFF_MAX);
+                    let pause = self.env.rng.jitter(pause_max);
                     if stop_token.run_until_cancelled(tokio::time::sleep(pause)).await.is_none() {
                         return;
                     }
@@ -221,22 +224,5 @@ impl TableSync {
             Ok(Err(error)) => tracing::error!(%error, "the routing table was not saved"),
             Err(error) => tracing::error!(%error, "saving the routing table panicked or was cancelled"),
         }
-    }
-}
-
-fn backoff(failures: u32) -> Duration {
-    let doubled = limits::SYNC_BACKOFF_INITIAL.saturating_mul(1 << failures.clamp(1, 16).saturating_sub(1));
-    doubled.min(limits::SYNC_BACKOFF_MAX)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn backoff_grows_and_is_bounded() {
-        assert_eq!(backoff(1), limits::SYNC_BACKOFF_INITIAL);
-        assert_eq!(backoff(2), limits::SYNC_BACKOFF_INITIAL * 2);
-        assert_eq!(backoff(u32::MAX), limits::SYNC_BACKOFF_MAX);
     }
 }

@@ -4,6 +4,7 @@
 //! if the request can be sent again under the same id, which lets the cell detect the duplicate.
 
 use crate::limits;
+use bulkhead_model::backoff;
 use parking_lot::Mutex;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -78,9 +79,7 @@ impl BodyState {
 
 /// The longest pause before the `retry`-th retry, counted from 1. The actual pause is random, from zero to this.
 pub fn backoff_max(retry: u32) -> Duration {
-    limits::RETRY_BACKOFF_INITIAL
-        .saturating_mul(1 << retry.clamp(1, 16).saturating_sub(1))
-        .min(limits::RETRY_BACKOFF_MAX)
+    backoff::exponential(limits::RETRY_BACKOFF_INITIAL, retry.saturating_sub(1), limits::RETRY_BACKOFF_MAX)
 }
 
 /// Whether a slow request is hedged with a second, concurrent attempt. `hedging_mode` is the value of the setting

@@ -10,7 +10,7 @@ use crate::{
     limits::{CELL_REOPEN_PERCENT, FAILED_AUTO_STAMPS_MAX, STAMP_ATTEMPTS_MAX, STAMP_RETRY_PAUSE},
 };
 use bulkhead_api::{CellState, ClosedBy};
-use bulkhead_model::api::control_plane::ResourceAmounts;
+use bulkhead_model::{api::control_plane::ResourceAmounts, backoff};
 use std::time::Duration;
 
 /// Returns the position of the cell that should take an account with this reservation: the cell with the most headroom,
@@ -139,7 +139,7 @@ pub fn headroom_after_failed_stamps(attempts: u32) -> CellHeadroom {
 
 /// Returns the delay before the next attempt to stamp a cell. It doubles with each attempt.
 pub fn retry_backoff(attempts: u32) -> Duration {
-    STAMP_RETRY_PAUSE.saturating_mul(2_u32.saturating_pow(attempts.saturating_sub(1)))
+    backoff::exponential(STAMP_RETRY_PAUSE, attempts.saturating_sub(1), Duration::MAX)
 }
 
 #[cfg(test)]

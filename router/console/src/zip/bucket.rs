@@ -3,7 +3,7 @@
 use super::DownloadForm;
 use crate::{Request, S3Handler, error::ConsoleError, headers, limits, s3::SIGNED_HOST};
 use axum::body::{Body, to_bytes};
-use bulkhead_model::text;
+use bulkhead_model::{backoff, text};
 use bulkhead_s3_client::{
     Request as S3Request, Signer,
     responses::{self, Listing, S3Error},
@@ -12,6 +12,7 @@ use bulkhead_service::{Env, http::RequestBody, limits::STALL_TIMEOUT};
 use bytes::Bytes;
 use http::{Method, StatusCode, request::Parts};
 use http_body_util::Empty;
+use std::time::Duration;
 use time::{OffsetDateTime, format_description::well_known::Rfc3339};
 
 /// Cells accept this region in signatures, whatever their own region is.
@@ -143,7 +144,8 @@ impl BucketClient {
     /// Sends a GET request, and retries temporary errors such as `SlowDown`. `action_description` describes the request
     /// in error messages.
     async fn get(&self, unsigned: &S3Request, action_description: &str) -> Result<Body, ConsoleError> {
-        let mut backoffs = (0..limits::S3_RETRIES_MAX).map(|retry| limits::S3_FIRST_BACKOFF * 2_u32.pow(retry));
+        let mut pauses = (0..limits::S3_RETRIES_MAX)
+            .map(|retry| backoff::exponential(limits::S3_FIRST_BACKOFF, retry, Duration::MAX));
         loop {
             let request = self.sign_request(unsigned)?;
             let (head, body) = (self.s3)(request).await.into_parts();
@@ -152,7 +154,7 @@ impl BucketClient {
             }
 
             let document = read_xml_body(body).await?;
-            let Some(backoff) = backoffs.next().filter(|_| responses::is_retryable(head.status, &document)) else {
+            let Some(pause) = pauses.next().filter(|_| responses::is_retryable(head.status, &document)) else {
                 let S3Error { code, message, .. } = responses::parse_error(&document);
                 return Err(ConsoleError::new(
                     head.status,
@@ -160,7 +162,7 @@ impl BucketClient {
                     format!("cannot {action_description}: {message} ({code})"),
                 ));
             };
-            tokio::time::sleep(backoff + self.env.rng.jitter(backoff)).await;
+            tokio::time::sleep(pause + self.env.rng.jitter(pause)).await;
         }
     }
 

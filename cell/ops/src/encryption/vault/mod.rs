@@ -6,7 +6,7 @@ use bulkhead_cell_limits::encryption::{
     VAULT_ATTEMPTS_MAX, VAULT_CONCURRENT_CALLS_MAX, VAULT_NAME_BYTES_MAX, VAULT_RESPONSE_BYTES_MAX, VAULT_RETRY_PAUSE,
     VAULT_TIMEOUT, VAULT_TOTAL_RETRY_PAUSE_MAX,
 };
-use bulkhead_model::text::without_bom;
+use bulkhead_model::{backoff, text::without_bom};
 use bulkhead_service::{
     client::{self, ExternalClient},
     env::Tasks,
@@ -190,7 +190,8 @@ impl VaultClient {
                         AttemptOutcome::Rejected(reason) => return Err(reason),
                         AttemptOutcome::Redirected(to) => uri = to,
                         AttemptOutcome::Unavailable { reason, retry_after } => {
-                            let pause = retry_after.max(VAULT_RETRY_PAUSE * (1 << (attempt - 1)));
+                            let pause =
+                                retry_after.max(backoff::exponential(VAULT_RETRY_PAUSE, attempt - 1, Duration::MAX));
                             total_pause = total_pause.saturating_add(pause);
                             if attempt == VAULT_ATTEMPTS_MAX || total_pause > VAULT_TOTAL_RETRY_PAUSE_MAX {
                                 return Err(reason);
