@@ -9,7 +9,7 @@ use anyhow::Context as _;
 use bulkhead_model::{
     AccessKeyId, AccountId,
     api::{
-        cell::{NodeLoad, NodeStatus, NodeStorage, PlaintextSecretKey, PutAccount, PutLimits},
+        cell::{AccountDocument, NodeLoad, NodeStatus, NodeStorage, PlaintextSecretKey},
         error::ApiError,
         faults::{Fault, FaultPermit, FaultStatus, LeftoverBucket, SimulatedUsage},
     },
@@ -128,20 +128,12 @@ impl AdminClient {
         self.call(Method::PUT, "/admin/v1/drill/ballast", Some(&usage)).await
     }
 
-    /// Creates an account.
+    /// Creates or updates an account.
     ///
     /// # Errors
     /// Fails if the cell rejects the request.
-    pub async fn put_account(&self, account: AccountId, request: &PutAccount) -> Result<(), CallError> {
-        self.call(Method::PUT, &format!("/admin/v1/accounts/{account}"), Some(request)).await
-    }
-
-    /// Sets an account's limits.
-    ///
-    /// # Errors
-    /// Fails if the cell rejects the request.
-    pub async fn put_limits(&self, account: AccountId, request: &PutLimits) -> Result<(), CallError> {
-        self.call(Method::PUT, &format!("/admin/v1/accounts/{account}/limits"), Some(request)).await
+    pub async fn put_account(&self, account: AccountId, document: &AccountDocument) -> Result<(), CallError> {
+        self.call(Method::PUT, &format!("/admin/v1/accounts/{account}/document"), Some(document)).await
     }
 
     /// Deletes an account without buckets.

@@ -1,6 +1,5 @@
 //! Admin calls with which the control plane manages accounts and their access keys. The control plane sends an
-//! account's complete desired state as one document. The calls that set individual parts exist for older control planes
-//! and the load test.
+//! account's complete desired state as one document.
 
 use super::{AdminState, error::AdminError};
 use axum::{
@@ -10,14 +9,13 @@ use axum::{
 };
 use bulkhead_cell_index::{
     command::{Command, SetAccount},
-    format::{RESERVATIONS_MIN_FORMAT, SET_ACCOUNT_MIN_FORMAT},
     queue,
     record::{Account, AccountSettingsRecord, Credential, RateLimitsRecord},
 };
 use bulkhead_model::{
-    AccessKeyId, AccountId,
+    AccessKeyId, AccountId, AccountLimits,
     api::{
-        cell::{AccountDocument, AccountUsage, PlaintextSecretKey, PutAccount, PutLimits, PutSettings},
+        cell::{AccountDocument, AccountUsage, PlaintextSecretKey},
         control_plane::{AccountState, Quota},
     },
 };
@@ -33,7 +31,6 @@ pub(super) async fn put_desired_state(
 ) -> Result<StatusCode, AdminError> {
     let account = parse_id(&account)?;
     let document: AccountDocument = parse_json(&body)?;
-    admin.require_format(SET_ACCOUNT_MIN_FORMAT)?;
     crate::secrets::prepare_for_new_account(&admin).await?;
     admin.execute(Command::SetAccount(Box::new(to_set_account_command(&admin, account, document)?))).await?;
     Ok(StatusCode::NO_CONTENT)
@@ -44,27 +41,14 @@ pub(super) fn to_set_account_command(
     account: AccountId,
     document: AccountDocument,
 ) -> Result<SetAccount, AdminError> {
-    let limits = validate_limits(document.to_put_limits())?;
-    let settings = to_settings(admin, document.to_put_settings());
+    let limits = validate_limits(document.limits, document.version.limits)?;
+    let settings = to_settings(&document);
     let AccountDocument { state, display_name, email, epoch, new_key, deleted_keys, .. } = document;
     let new_key = new_key
         .map(|key| encrypt_credential(admin, account, &key.id, &key.secret).map(|credential| (key.id, credential)));
     let may_create = state == AccountState::Creating;
     let record = Account { display_name, email, epoch };
     Ok(SetAccount { account, may_create, record, limits, settings, new_key: new_key.transpose()?, deleted_keys })
-}
-
-/// `PUT /admin/v1/accounts/{account}`
-pub(super) async fn put(
-    State(admin): State<AdminState>,
-    Path(account): Path<String>,
-    body: Bytes,
-) -> Result<StatusCode, AdminError> {
-    let account = parse_id(&account)?;
-    let PutAccount { display_name, email, epoch } = parse_json(&body)?;
-    crate::secrets::prepare_for_new_account(&admin).await?;
-    admin.execute(Command::PutAccount { account, record: Account { display_name, email, epoch } }).await?;
-    Ok(StatusCode::NO_CONTENT)
 }
 
 /// `GET /admin/v1/accounts/{account}`
@@ -89,29 +73,6 @@ pub(super) async fn get_usage(
         limits_version: version,
         messages: queue::usage::queued_message_count(view.reader(), account)?,
     }))
-}
-
-/// `PUT /admin/v1/accounts/{account}/limits`
-pub(super) async fn put_limits(
-    State(admin): State<AdminState>,
-    Path(account): Path<String>,
-    body: Bytes,
-) -> Result<StatusCode, AdminError> {
-    let account = parse_id(&account)?;
-    admin.execute(Command::PutLimits { account, limits: validate_limits(parse_json(&body)?)? }).await?;
-    Ok(StatusCode::NO_CONTENT)
-}
-
-/// `PUT /admin/v1/accounts/{account}/settings`
-pub(super) async fn put_settings(
-    State(admin): State<AdminState>,
-    Path(account): Path<String>,
-    body: Bytes,
-) -> Result<StatusCode, AdminError> {
-    let account = parse_id(&account)?;
-    let settings = to_settings(&admin, parse_json(&body)?);
-    admin.execute(Command::PutSettings { account, settings }).await?;
-    Ok(StatusCode::NO_CONTENT)
 }
 
 /// `DELETE /admin/v1/accounts/{account}`
@@ -147,33 +108,27 @@ pub(super) async fn delete_access_key(
     Ok(StatusCode::NO_CONTENT)
 }
 
-/// Parses the id of a root key that the control plane has generated. Older builds cannot decode any other form.
+/// Parses the id of a root key that the control plane has generated.
 fn parse_generated_key_id(text: &str) -> Result<AccessKeyId, AdminError> {
     let invalid = || AdminError::InvalidRequest("the access key id must have 20 characters from A-Z and 0-9".into());
     text.parse().ok().filter(AccessKeyId::has_standard_form).ok_or_else(invalid)
 }
 
-fn validate_limits(PutLimits { limits, version }: PutLimits) -> Result<RateLimitsRecord, AdminError> {
+pub(super) fn validate_limits(limits: AccountLimits, version: u64) -> Result<RateLimitsRecord, AdminError> {
     limits.validate().map_err(|error| AdminError::InvalidRequest(error.to_string()))?;
     Ok(RateLimitsRecord { limits, version })
 }
 
-fn to_settings(admin: &AdminState, request: PutSettings) -> AccountSettingsRecord {
-    let PutSettings { quota, suspended, purging, disabled_keys, reserved, version } = request;
-    let Quota { bytes, objects, buckets } = quota;
-    // Suspend an account while it is being purged. The access key that the purge uses is exempt from the suspension.
-    let suspended = suspended || purging;
-    // Omit the account's reserved capacity until all nodes support it. Otherwise the command, which may be an urgent
-    // suspension, could not be applied during an upgrade.
-    let reserved = reserved.filter(|_| admin.index.replica().format_version() >= RESERVATIONS_MIN_FORMAT);
+fn to_settings(document: &AccountDocument) -> AccountSettingsRecord {
+    let Quota { bytes, objects, buckets } = document.quota;
     AccountSettingsRecord {
         bytes_max: bytes,
         objects_max: objects,
         buckets_max: buckets,
-        is_suspended: suspended,
-        disabled_keys,
-        version,
-        reserved_capacity: reserved,
+        is_suspended: document.is_suspended(),
+        disabled_keys: document.disabled_keys.clone(),
+        version: document.version.settings,
+        reserved_capacity: Some(document.reserved),
     }
 }
 

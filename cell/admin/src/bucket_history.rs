@@ -11,7 +11,6 @@ use axum::{
 };
 use bulkhead_cell_index::{
     command::Command,
-    format::V16,
     keys, rewind,
     undo::{
         self, UndoCommand,
@@ -32,7 +31,7 @@ pub(super) async fn set_days(
     Json(SetBucketUndoDays { bucket, days }): Json<SetBucketUndoDays>,
 ) -> Result<Json<UndoLogStatus>, AdminError> {
     let (account, view) = parse_account_and_get_view(&admin, &account_param).await?;
-    admin.require_format(V16)?;
+    crate::upgrade::require_bucket_history(&admin)?;
     load_history(view.reader(), account, &bucket)?;
 
     let account_days = undo::window(view.reader(), account)?.map_or(0, |window| window.days);
@@ -59,7 +58,7 @@ pub(super) async fn erase(
     }
 
     let (account, view) = parse_account_and_get_view(&admin, &account_param).await?;
-    admin.require_format(V16)?;
+    crate::upgrade::require_bucket_history(&admin)?;
     let history = load_history(view.reader(), account, &bucket)?;
 
     let log_start = log_start(view.reader(), account, admin.env.clock.wall_time())?;

@@ -50,7 +50,7 @@ pub(super) async fn status(State(admin): State<AdminState>) -> Result<Json<NodeS
         blueprint_hash: properties.blueprint_hash,
         build: properties.build,
         ready: readiness_blockers.is_empty(),
-        is_serving: Some(replica_status.is_ready && !replica_status.must_be_replaced && !replica.is_quorum_lost()),
+        is_serving: replica_status.is_ready && !replica_status.must_be_replaced && !replica.is_quorum_lost(),
         readiness_blockers,
         leader: replica_status.leader,
         term: replica_status.term,

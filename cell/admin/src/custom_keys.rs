@@ -11,7 +11,6 @@ use axum::{
 use bulkhead_cell_index::{
     command::{Command, Rejection},
     custom_keys::list as list_stored_ids,
-    format::V15,
     move_state::UNSERVED_EPOCH,
     view::IndexView,
 };
@@ -62,9 +61,6 @@ async fn change(
     body: Bytes,
 ) -> Result<Json<Option<SavedKey>>, AdminError> {
     let ChangeCustomKey { request: request_id, change } = parse_json(&body)?;
-    // Do a linearizable read first, so that the format check sees the Raft group's current storage format.
-    admin.index.linearizable_view(admin.deadline()).await?;
-    admin.require_format(V15)?;
 
     let caller = Caller::internal(account, AuthorizationContext::root(account), request_id, admin.deadline());
     let apply_change = |edit: &mut IdentityEdit<'_>| -> Result<Option<SavedKey>, OpError> {

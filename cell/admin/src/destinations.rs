@@ -6,7 +6,7 @@ use axum::{
     body::Bytes,
     extract::{Path, State},
 };
-use bulkhead_cell_index::{command::Command, format::V15, resend};
+use bulkhead_cell_index::{command::Command, resend};
 use bulkhead_cell_ops::replication_object_lock::destination_lacks_object_lock;
 use bulkhead_model::{
     AccountId,
@@ -33,7 +33,6 @@ pub(super) async fn resend(
 ) -> Result<Json<Option<String>>, AdminError> {
     let command_and_next_position =
         admin.run_linearizable_read(move |view| resend::next_resend_command(view, account, request)).await?;
-    admin.require_format(V15)?;
     let Some((command, next)) = command_and_next_position else { return Ok(Json(None)) };
     if next.is_none() || !command.versions.is_empty() {
         admin.execute(Command::ResendReplicas(account, command)).await?;

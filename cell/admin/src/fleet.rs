@@ -16,7 +16,7 @@ use axum::{
 use bulkhead_cell_index::{
     cell_recovery,
     command::{Command, Rejection},
-    directory_recovery, format, inventory,
+    directory_recovery, inventory,
 };
 use bulkhead_model::{
     AccountId,
@@ -45,7 +45,6 @@ pub(super) async fn put_fleet_recovery_notes(
     State(admin): State<AdminState>,
     body: Bytes,
 ) -> Result<StatusCode, AdminError> {
-    admin.require_format(format::V14)?;
     admin.execute(Command::PutFleetRecoveryNotes(parse_json(&body)?)).await?;
     Ok(StatusCode::NO_CONTENT)
 }
@@ -144,7 +143,7 @@ pub(super) async fn list_largest_accounts(
 }
 
 /// Middleware that rejects calls from another fleet's control plane, which would change or delete accounts that it does
-/// not own. A call without a fleet header comes from an operator, a load test or an older build.
+/// not own. A call without a fleet header comes from an operator or a load test.
 pub(super) async fn reject_other_fleets(State(admin): State<AdminState>, request: Request, next: Next) -> Response {
     let caller_fleet =
         request.headers().get(headers::FLEET).map(|value| value.to_str().ok().and_then(|text| text.parse().ok()));

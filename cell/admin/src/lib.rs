@@ -34,6 +34,7 @@ mod rewind;
 mod secrets;
 mod storage;
 pub mod summary;
+mod upgrade;
 mod usage;
 mod users;
 
@@ -147,18 +148,6 @@ impl AdminState {
         }
     }
 
-    /// Fails unless all nodes of the cell support this storage format. The status is `404`, which is also what an older
-    /// node returns for a route that it does not have.
-    fn require_format(&self, format: u8) -> Result<(), AdminError> {
-        if self.index.replica().format_version() < format {
-            return Err(AdminError::NoSuchResource(
-                "a node in the cell runs an older build that does not support this request; finish the upgrade first"
-                    .into(),
-            ));
-        }
-        Ok(())
-    }
-
     async fn execute(&self, command: Command) -> Result<CommandResponse, AdminError> {
         Ok(self.index.execute(RequestMetadata::default(), command, self.deadline()).await??)
     }
@@ -198,6 +187,7 @@ pub fn routes(admin: AdminState, token: Token, metrics: Metrics) -> Router {
     recovery::routes()
         .merge(restrictions::routes())
         .merge(custom_keys::routes())
+        .merge(upgrade::routes())
         .route(listed!("/admin/v1/form"), post(cell::form_raft_group))
         .route(listed!("/admin/v1/status"), get(cell::status))
         .route(listed!("/admin/v1/replica"), get(cell::replica_status))
@@ -242,10 +232,7 @@ pub fn routes(admin: AdminState, token: Token, metrics: Metrics) -> Router {
         .route(listed!("/admin/v1/members"), post(members::add))
         .route(listed!("/admin/v1/scrub"), post(members::request_scrub))
         .route(listed!("/admin/v1/voters"), put(members::set_voters))
-        .route(
-            listed!("/admin/v1/accounts/{account}"),
-            put(accounts::put).get(accounts::get_usage).delete(accounts::delete),
-        )
+        .route(listed!("/admin/v1/accounts/{account}"), get(accounts::get_usage).delete(accounts::delete))
         .route(listed!("/admin/v1/accounts/{account}/document"), put(accounts::put_desired_state))
         .route(listed!("/admin/v1/accounts/{account}/locks"), post(locks::find_locks))
         .route(listed!("/admin/v1/accounts/{account}/usage"), post(usage::for_account))
@@ -264,8 +251,6 @@ pub fn routes(admin: AdminState, token: Token, metrics: Metrics) -> Router {
         .route(listed!("/admin/v1/accounts/{account}/timers/confirm"), post(paused_actions::resume_paused_actions))
         .route(listed!("/admin/v1/accounts/{account}/users"), get(users::list).post(users::change))
         .route(listed!("/admin/v1/accounts/{account}/access"), post(access::explain))
-        .route(listed!("/admin/v1/accounts/{account}/limits"), put(accounts::put_limits))
-        .route(listed!("/admin/v1/accounts/{account}/settings"), put(accounts::put_settings))
         .route(
             listed!("/admin/v1/accounts/{account}/keys/{key}"),
             put(accounts::put_access_key).delete(accounts::delete_access_key),

@@ -11,11 +11,9 @@ use bulkhead_cell_index::{
     account_scan,
     command::Command,
     encryption::NamedKeyId,
-    format::{V14, V15},
     keys,
     named_key::KeyState,
     restrictions::{self, ConfigItem, ConfigItemKind, RestrictionCommand},
-    rewind::RewindCommand,
     view::IndexView,
 };
 use bulkhead_cell_limits::undo::PAUSED_RULES_LISTED_MAX;
@@ -30,7 +28,6 @@ pub(super) async fn get_paused_actions(
     Path(account): Path<String>,
 ) -> Result<Json<PausedActions>, AdminError> {
     let (account, _) = parse_account_and_get_view(&admin, &account).await?;
-    admin.require_format(V14)?;
     Ok(Json(admin.run_linearizable_read(move |view| load_paused_actions(view, account)).await?))
 }
 
@@ -40,7 +37,6 @@ pub(super) async fn resume_paused_actions(
     Json(ResumePausedActions { bucket, restore_access, object_access_only }): Json<ResumePausedActions>,
 ) -> Result<Json<PausedActions>, AdminError> {
     let (account, view) = parse_account_and_get_view(&admin, &account_param).await?;
-    admin.require_format(V14)?;
     if let Some(name) = &bucket
         && keys::buckets::by_name(name).get(view.reader())?.is_none_or(|bucket| bucket.owner != account)
     {
@@ -49,10 +45,7 @@ pub(super) async fn resume_paused_actions(
 
     drop(view);
     let command = if object_access_only {
-        admin.require_format(V15)?;
         Command::Restriction(account, RestrictionCommand::ResumeObjectAclsAndTags { bucket })
-    } else if admin.index.replica().format_version() < V15 {
-        Command::Rewind(RewindCommand::ConfirmLifecycleRules { account, bucket })
     } else {
         Command::Restriction(
             account,

@@ -5,7 +5,6 @@ use super::{AdminState, error::AdminError};
 use axum::{Json, extract::State};
 use bulkhead_cell_index::{
     command::{Command, Rejection, SetAccount},
-    format::SET_ACCOUNT_MIN_FORMAT,
     record::{Account, AccountSettingsRecord, RateLimitsRecord},
 };
 use bulkhead_cell_limits::{PROBE_BYTES_MAX, PROBE_OBJECTS_MAX};
@@ -19,7 +18,6 @@ use bulkhead_model::{
 pub(super) async fn create_probe_account(
     State(admin): State<AdminState>,
 ) -> Result<Json<PlaintextSecretKey>, AdminError> {
-    admin.require_format(SET_ACCOUNT_MIN_FORMAT)?;
     let account = AccountId::PROBE;
     let key = probe::access_key_id();
     let name = probe::bucket_name(&admin.properties.cell);

@@ -5,9 +5,7 @@ use axum::{
     Json,
     extract::{Path, Query, State},
 };
-use bulkhead_cell_index::{
-    command::Command, format::VERSIONING_MIN_FORMAT, identity::AccountConfigChange, queue::read,
-};
+use bulkhead_cell_index::{command::Command, identity::AccountConfigChange, queue::read};
 use bulkhead_cell_jobs::purge::PurgeProgress;
 use bulkhead_model::{Epoch, api::cell::AccountPurgeStatus};
 use serde::Deserialize;
@@ -28,10 +26,7 @@ pub(super) async fn continue_purge(
 ) -> Result<Json<AccountPurgeStatus>, AdminError> {
     let account = parse_id(&account)?;
     let view = admin.index.linearizable_view(admin.deadline()).await?;
-    // Nodes whose build predates versioning cannot decode the purge commands. While the cell uses their storage format,
-    // respond with 404 as such a build would, so that the caller treats purging as unsupported.
-    let can_purge = admin.index.replica().format_version() >= VERSIONING_MIN_FORMAT;
-    let served_epoch = view.account(account)?.filter(|_| can_purge).ok_or(AdminError::NoSuchAccount)?.epoch;
+    let served_epoch = view.account(account)?.ok_or(AdminError::NoSuchAccount)?.epoch;
 
     if epoch.map(Epoch) != Some(served_epoch) {
         let message = format!(
@@ -79,9 +74,6 @@ mod tests {
     async fn purge_requires_deletion_epoch_to_match_current_epoch() {
         let node = TestNode::start_with_raft_group().await;
         node.put_account(ACCOUNT_PATH, 2).await;
-        while node.admin.index.replica().format_version() < super::VERSIONING_MIN_FORMAT {
-            tokio::task::yield_now().await;
-        }
 
         let settings = AccountSettingsRecord { is_suspended: true, version: 1, ..AccountSettingsRecord::default() };
         node.admin.execute(Command::PutSettings { account: account(1), settings }).await.expect("the account exists");

@@ -104,7 +104,6 @@ async fn start_recovery(State(admin): State<AdminState>, body: Bytes) -> Result<
 }
 
 async fn write_freshness_marker(State(admin): State<AdminState>, body: Bytes) -> Result<StatusCode, AdminError> {
-    admin.require_format(format::V15)?;
     execute_recovery_command(&admin, RecoveryCommand::StoreFreshnessMarker(parse_json(&body)?)).await
 }
 

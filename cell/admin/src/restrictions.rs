@@ -9,7 +9,6 @@ use axum::{
 };
 use bulkhead_cell_index::{
     command::Command,
-    format::{V15, V16},
     keys::{self, accounts, row_types::AccountRowType},
     restrictions::{self, ConfigItem, RestrictionCommand, accounts_with_row_type},
     view::IndexView,
@@ -21,7 +20,7 @@ use bulkhead_model::{
     api::cell::{AccountRestrictions, AccountsNeedingAction, ActivateCopy},
     restrictions::Restrictions,
 };
-use bulkhead_raft_store::{StoreError, record::append_unversioned};
+use bulkhead_raft_store::StoreError;
 use bulkhead_service::listed;
 use http::StatusCode;
 use std::collections::BTreeSet;
@@ -68,21 +67,7 @@ async fn execute_restriction_command(
     account: AccountId,
     mut command: RestrictionCommand,
 ) -> Result<StatusCode, AdminError> {
-    // Do a linearizable read first, so that the format check sees the Raft group's current storage format.
-    admin.index.linearizable_view(admin.deadline()).await?;
-    admin.require_format(V15)?;
-
-    // Older nodes would compare the permission to read the undo log with other grants differently. No policy in their
-    // cell can have it.
-    if admin.index.replica().format_version() < V16
-        && let RestrictionCommand::Merge(entries)
-        | RestrictionCommand::Activate { activation: ActivateCopy { restrictions: entries, .. }, .. } = &mut command
-    {
-        *entries = std::mem::take(entries).filter(|restriction, _| {
-            !bulkhead_cell_index::undo::mentions_read_action(&append_unversioned(restriction, Vec::new()))
-        });
-    }
-
+    crate::upgrade::omit_undo_log_grants(admin, &mut command).await?;
     admin.execute(Command::Restriction(account, command)).await?;
     Ok(StatusCode::NO_CONTENT)
 }

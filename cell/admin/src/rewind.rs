@@ -8,7 +8,6 @@ use axum::{
 };
 use bulkhead_cell_index::{
     command::Command,
-    format::{UNDO_MIN_FORMAT, V14},
     keys, move_state,
     rewind::{
         self, PlannedRewindPage, Rewind, RewindCommand, RewindItemCounts, RewindPageAction, RewindPosition, RewindScope,
@@ -31,7 +30,6 @@ pub(super) async fn parse_account_and_get_view(
     admin: &AdminState,
     account: &str,
 ) -> Result<(AccountId, IndexView), AdminError> {
-    admin.require_format(UNDO_MIN_FORMAT)?;
     let account = parse_id(account)?;
     let view = admin.index.linearizable_view(admin.deadline()).await?;
     view.account_epoch(account)?.ok_or(AdminError::NoSuchAccount)?;
@@ -42,7 +40,6 @@ pub(super) async fn get_undo_log(
     State(admin): State<AdminState>,
     Path(account): Path<String>,
 ) -> Result<Json<UndoLogStatus>, AdminError> {
-    admin.require_format(UNDO_MIN_FORMAT)?;
     let account = parse_id(&account)?;
     let view = admin.index.linearizable_view(admin.deadline()).await?;
 
@@ -155,13 +152,9 @@ pub(super) async fn start(
     let scope = validate_target(&view, account, target, admin.env.clock.wall_time())?;
     drop(view);
 
-    let command = if admin.index.replica().format_version() >= V14 {
-        let day_length_ms = admin.node_context.day_length.day_length().millis();
-        let managed_key_id = admin.node_context.managed_key_id(account).await?;
-        Command::Rewind(RewindCommand::Begin { account, id, scope, day_length_ms, managed_key_id })
-    } else {
-        Command::Undo(UndoCommand::BeginRewind { account, id, scope })
-    };
+    let day_length_ms = admin.node_context.day_length.day_length().millis();
+    let managed_key_id = admin.node_context.managed_key_id(account).await?;
+    let command = Command::Rewind(RewindCommand::Begin { account, id, scope, day_length_ms, managed_key_id });
 
     admin.execute(command).await?;
     get_undo_log(State(admin), Path(account_param)).await
@@ -174,7 +167,6 @@ pub(super) async fn cancel(
     Json(CancelRewind { id }): Json<CancelRewind>,
 ) -> Result<Json<RewindStatus>, AdminError> {
     let (account, _) = parse_account_and_get_view(&admin, &account_param).await?;
-    admin.require_format(V14)?;
     admin.execute(Command::Rewind(RewindCommand::Cancel { account, id })).await?;
     let last_rewind =
         admin.run_linearizable_read(move |view| keys::undo::latest_rewind(account).get(view.reader())).await?;

@@ -9,7 +9,6 @@ use axum::{
 use bulkhead_cell_index::{
     cell_key::{self, CellKey},
     command::Command,
-    format::V15,
     keys,
     secrets::{self, CellSecrets, Reencryption, SecretCommand},
 };
@@ -40,7 +39,6 @@ pub(super) async fn rotate(
     Json(RotateCellSecrets { rotation, after }): Json<RotateCellSecrets>,
 ) -> Result<Json<Option<AccountId>>, AdminError> {
     let view = admin.index.linearizable_view(admin.deadline()).await?;
-    admin.require_format(V15)?;
     let stored = keys::meta::cell_secrets().get(view.reader())?;
     drop(view);
 
@@ -76,7 +74,6 @@ pub(super) async fn rotate(
 pub(super) async fn prepare_for_new_account(admin: &AdminState) -> Result<(), AdminError> {
     if admin.cell_key.has_been_rotated()
         && keys::meta::cell_secrets().get(admin.index.linearizable_view(admin.deadline()).await?.reader())?.is_none()
-        && admin.require_format(V15).is_ok()
     {
         let seed = admin.cell_key.new_account_secret_seed(&admin.env.rng);
         admin.execute(Command::Secret(SecretCommand::CreateAccountSecretSeed(seed))).await?;
@@ -137,7 +134,6 @@ pub(super) async fn rekey_account(
             Ok((account_secret, previous_rekey, Restrictions::default().merge(&present_secrets)))
         })
         .await?;
-    admin.require_format(V15)?;
 
     let new_secret = cell_key::next_account_secret(&admin.env.rng, old_secret);
     let rekey = Rekey {

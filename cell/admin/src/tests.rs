@@ -18,7 +18,8 @@ use bulkhead_model::{
     AccountId, Blueprint, ClaimId,
     api::{
         cell::{
-            AccountUsage, ClaimOutcome, DiskCondition, NodeJobs, NodeStatus, NodeStorage, StoredAccount, StoredBucket,
+            AccountDocument, AccountUsage, ClaimOutcome, DiskCondition, NodeJobs, NodeStatus, NodeStorage,
+            StoredAccount, StoredBucket,
         },
         control_plane::Quota,
         error::ApiError,
@@ -135,8 +136,9 @@ impl TestNode {
     }
 
     pub async fn put_account(&self, path: &str, epoch: u64) -> (StatusCode, Vec<u8>) {
-        let body = json!({ "display_name": "n", "email": "n@example.com", "epoch": epoch });
-        self.call(Method::PUT, path, Some(body)).await
+        let document = AccountDocument::for_new_account("n".into(), "n@example.com".into());
+        let document = AccountDocument { epoch: bulkhead_model::Epoch(epoch), ..document };
+        self.call(Method::PUT, &format!("{path}/document"), Some(json!(document))).await
     }
 }
 

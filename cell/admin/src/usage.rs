@@ -97,7 +97,7 @@ mod tests {
         super::tests::{ACCOUNT_PATH, TestNode},
         *,
     };
-    use bulkhead_cell_index::{command::Command, format::METERING_MIN_FORMAT, metering::Hour, traffic::ServedRequest};
+    use bulkhead_cell_index::{command::Command, metering::Hour, traffic::ServedRequest};
     use bulkhead_cell_jobs::{Job as _, usage::UsageMetering};
     use bulkhead_model::ClaimId;
     use bulkhead_s3::CallClass;
@@ -108,9 +108,6 @@ mod tests {
     async fn served_requests_are_metered_exactly_once() {
         let node = TestNode::start_with_raft_group().await;
         node.put_account(ACCOUNT_PATH, 1).await;
-        while node.admin.index.replica().format_version() < METERING_MIN_FORMAT {
-            tokio::task::yield_now().await;
-        }
 
         let owner = AccountId::new(100_000_000_001).expect("the account id is valid");
         let create =

@@ -85,7 +85,7 @@ pub struct FleetOverview {
     /// The control plane's next action in the region with the lowest headroom, or the condition that it is waiting for.
     #[serde(rename = "next")]
     pub next_action: String,
-    /// The headroom of each region and blueprint. Empty if the control plane runs an older build.
+    /// The headroom of each region and blueprint.
     #[serde(default)]
     pub headroom: Vec<BlueprintHeadroom>,
 }

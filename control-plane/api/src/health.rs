@@ -14,12 +14,11 @@ pub struct HealthReport {
     #[serde(rename = "asked")]
     pub checked_summary: String,
     pub problems: Vec<Problem>,
-    /// How many accounts have a backup, such as `3 of 4 accounts are backed up`. Empty if the control plane runs an
-    /// older build.
+    /// How many accounts have a backup, such as `3 of 4 accounts are backed up`.
     #[serde(default)]
     #[serde(rename = "backups")]
     pub backup_summary: String,
-    /// When each cell will be full. Empty if the control plane runs an older build.
+    /// When each cell will be full.
     #[serde(default)]
     pub forecasts: Vec<CellForecast>,
     /// Lasting limitations that are not problems, such as the single copy of a standalone cell.
@@ -200,20 +199,6 @@ impl ProblemKind {
 
     pub fn name(self) -> &'static str {
         Self::ALL.iter().find(|(kind, _)| *kind == self).map_or("", |(_, name)| name)
-    }
-
-    /// Returns the most similar kind that a build with directory format 12 can parse.
-    #[must_use]
-    pub fn for_older_builds(self) -> Self {
-        match self {
-            Self::BackupTargetOnFleetHost | Self::BackupTargetUnusable => Self::AccountBackupMissing,
-            Self::CellFull => Self::HeadroomLow,
-            Self::DeclarationDiffers | Self::HostsDiffer => Self::BuildsDiffer,
-            Self::IndexDamaged => Self::NodeDown,
-            Self::RequestsFailing => Self::ProbesFailing,
-            Self::SecretsNeedAttention => Self::CertificateExpires,
-            other => other,
-        }
     }
 }
 

@@ -35,7 +35,7 @@ pub struct ControlPlaneStatus {
     #[serde(default)]
     #[serde(rename = "uncertified")]
     pub certification_waived: bool,
-    /// The TLS certificates of the fleet's processes. `None` if none are used, or if the node runs an older build.
+    /// The TLS certificates of the fleet's processes. `None` if none are used.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tls: Option<TlsStatus>,
     /// The number of days for which an account that was deleted with its data can be undeleted. 0 if undeleting is

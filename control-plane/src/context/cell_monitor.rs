@@ -380,7 +380,7 @@ impl CellMonitor {
 
 fn to_node_report(response: &Result<NodeStatus, CellError>) -> NodeReport {
     match response {
-        Ok(status) if status.is_serving.unwrap_or(status.ready) => NodeReport::Serving,
+        Ok(status) if status.is_serving => NodeReport::Serving,
         Ok(status) => NodeReport::WaitingFor(status.readiness_blockers.clone()),
         Err(CellError::TlsRejected { reason, .. }) => NodeReport::TlsRejected(reason.clone()),
         Err(

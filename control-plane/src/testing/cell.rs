@@ -260,7 +260,7 @@ async fn status(State(cell): State<SharedFakeCell>) -> axum::Json<NodeStatus> {
         blueprint_hash: String::new(),
         build: cell.build.clone().unwrap_or_else(|| BUILD.into()),
         ready: !cell.is_unready,
-        is_serving: None,
+        is_serving: !cell.is_unready,
         readiness_blockers: if cell.is_unready { vec!["a majority".into()] } else { Vec::new() },
         leader: Some(NodeId(1)),
         term: 1,

@@ -89,7 +89,7 @@ async fn status(State(config): State<Config>) -> Json<NodeStatus> {
         blueprint_hash: String::new(),
         build: build::current_build().into(),
         ready: is_ready,
-        is_serving: None,
+        is_serving: is_ready,
         readiness_blockers: if is_ready { Vec::new() } else { vec!["a leader".into()] },
         leader: None,
         term: 0,

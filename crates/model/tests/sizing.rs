@@ -123,7 +123,7 @@ fn scheme_is_rejected_unless_each_shard_has_its_own_disk() {
         Blueprint::parse(&AWS_BLUEPRINT.replace("replicate]\ncopies = 3", &format!("erasure]\n{erasure_options}")))
     };
     let default_scheme = parse_coded_aws("").expect("three nodes in each AZ");
-    assert!(default_scheme.check_feasible().is_ok() && default_scheme.requires_directory_format_12());
+    assert!(default_scheme.check_feasible().is_ok());
     assert!(
         parse_coded_aws("scheme = \"9+6\"")
             .is_err_and(|error| error.to_string().contains("raise topology.nodes_per_az"))

@@ -17,9 +17,10 @@ use crate::{
 };
 use anyhow::Context as _;
 use bulkhead_model::{
-    AccessKeyId, AccountId, AccountLimits, Az, Blueprint, CellId, EffectiveLimits, Epoch, NodeId,
+    AccessKeyId, AccountId, AccountLimits, Az, Blueprint, CellId, EffectiveLimits, NodeId,
     api::{
-        cell::{NodeStatus, NodeStorage, PlaintextSecretKey, PutAccount, PutLimits},
+        cell::{AccountDocument, AccountVersions, NodeStatus, NodeStorage, PlaintextSecretKey},
+        control_plane::AccountState,
         faults::{Fault, FaultPermit, FaultPermitPurpose, LeftoverBucket, SimulatedUsage},
     },
 };
@@ -248,7 +249,7 @@ impl CellUnderTest {
     /// # Errors
     /// Fails if the cell rejects the account or the bucket.
     pub async fn create_account(&self, name: &str) -> anyhow::Result<TestAccount> {
-        let id = self.create_account_with_random_id(name).await?;
+        let id = self.create_account_with_random_id().await?;
         let test_account = self
             .set_up_test_account(id, format!("certify-{name}-{}", id.value() - AccountId::FIRST_RESERVED_FOR_TESTING))
             .await?;
@@ -278,7 +279,7 @@ impl CellUnderTest {
         Ok(TestAccount { id, access_key_id, target, bucket })
     }
 
-    async fn create_account_with_random_id(&self, name: &str) -> anyhow::Result<AccountId> {
+    async fn create_account_with_random_id(&self) -> anyhow::Result<AccountId> {
         let mut last_error = None;
         for _ in 0..ACCOUNT_CREATION_ATTEMPTS_MAX {
             let id = AccountId::new(
@@ -288,13 +289,8 @@ impl CellUnderTest {
                 continue;
             }
 
-            let request = PutAccount {
-                display_name: format!("certify {name}"),
-                email: format!("certify-{id}@invalid"),
-                epoch: Epoch(1),
-            };
-
-            match self.call_any_node(async |admin| admin.put_account(id, &request).await).await {
+            let document = test_account_document(id);
+            match self.call_any_node(async |admin| admin.put_account(id, &document).await).await {
                 Ok(()) => return Ok(id),
                 Err(error) => last_error = Some(error),
             }
@@ -308,8 +304,10 @@ impl CellUnderTest {
     /// # Errors
     /// Fails if the cell rejects the limits.
     pub async fn set_limits(&self, account: AccountId, limits: AccountLimits) -> anyhow::Result<()> {
-        let request = PutLimits { limits, version: clock::unix_millis() };
-        self.call_any_node(async |admin| admin.put_limits(account, &request).await).await
+        let version = AccountVersions { limits: clock::unix_millis(), settings: 0 };
+        let document =
+            AccountDocument { version, state: AccountState::Active, limits, ..test_account_document(account) };
+        self.call_any_node(async |admin| admin.put_account(account, &document).await).await
     }
 
     /// Retries a call on one node after another until it succeeds, for at most [`AVAILABILITY_TIMEOUT`].
@@ -496,6 +494,10 @@ async fn delete_page_or_bucket(session: &mut Session, bucket: &str) -> anyhow::R
     let remaining = session.delete_objects(bucket, &keys).await.require_ok("deleting")?;
     anyhow::ensure!(remaining == 0, "{remaining} objects cannot be deleted");
     Ok(false)
+}
+
+fn test_account_document(id: AccountId) -> AccountDocument {
+    AccountDocument::for_new_account(format!("certify {id}"), format!("certify-{id}@invalid"))
 }
 
 fn random_access_key_id() -> String {

@@ -1,8 +1,7 @@
 //! The certification test that fails one disk while the cell runs at half of the load that its blueprint declares,
 //! records the rate of the repair, and reads the repaired data.
 //!
-//! The results are recorded as part of the slow disk phase, because older builds reject a certificate with an unknown
-//! phase.
+//! The results are recorded as part of the slow disk phase.
 
 use super::{
     cell_under_test::CellUnderTest, criteria, disk_repair::DiskRepairStats, load_phases::TENANTS_GROUP,
@@ -46,10 +45,6 @@ pub async fn run(run: &mut CertificationRun<'_>, trace: &mut PhaseTrace) -> anyh
 async fn fail_disk_and_verify_repair(run: &mut CertificationRun<'_>, trace: &mut PhaseTrace) -> anyhow::Result<()> {
     let tested_cell = run.tested_cell;
     let node = tested_cell.nodes.last().context("a cell has nodes")?;
-    if node.admin_client.storage_report().await?.disks.is_empty() {
-        trace.notes.push(format!("the loss of a disk was not tested: build {} does not support it", tested_cell.build));
-        return Ok(());
-    }
 
     // Let repairs from earlier phases finish first, so that they do not count towards the measured rate.
     tested_cell.wait_until_healthy().await?;

@@ -184,28 +184,20 @@ impl ConditionValueSource for QueriedConditionValues {
 /// Whether the value of this condition key comes from the request itself, and not from the user, the bucket or the
 /// object.
 pub fn is_request_condition_key(key: &Key) -> bool {
-    if key.needs_index_format_14() {
-        return matches!(
-            key,
-            Key::Tag(TagOwner::Request, _)
-                | Key::TagKeys
-                | Key::RequestedRegion
-                | Key::ObjectCreationOperation
-                | Key::WebsiteRedirect
-                | Key::BucketNamespace
-        );
+    match key {
+        Key::Tag(owner, _) => *owner == TagOwner::Request,
+        Key::ExistingObjectTag(_) | Key::ResourceAccount => false,
+        Key::SourceIp
+        | Key::IsSourceIpUnverified
+        | Key::SourceArn
+        | Key::SourceAccount
+        | Key::SecureTransport
+        | Key::CurrentTime
+        | Key::EpochTime
+        | Key::UserAgent
+        | Key::Referer
+        | Key::TagKeys
+        | Key::RequestedRegion => true,
+        key => key.name().starts_with("s3:"),
     }
-
-    !key.is_kms()
-        && !matches!(
-            key,
-            Key::ExistingObjectTag(_)
-                | Key::Claim { .. }
-                | Key::ResourceAccount
-                | Key::Username
-                | Key::UserId
-                | Key::PrincipalArn
-                | Key::PrincipalAccount
-                | Key::PrincipalType
-        )
 }

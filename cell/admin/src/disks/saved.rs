@@ -1,8 +1,7 @@
 //! Reads and writes `disks.json` in the node's data directory. The file records the disks that an operator has added or
 //! removed, relative to the list in the node's configuration file.
 //!
-//! The node never writes its configuration file, because the provisioner owns that file. Older builds ignore
-//! `disks.json`, but can still read the extents on added disks through file system links to those extents.
+//! The node never writes its configuration file, because the provisioner owns that file.
 
 use bulkhead_service::durable;
 use serde::{Deserialize, Serialize};

@@ -10,8 +10,8 @@ use bulkhead_cell::{
 use bulkhead_model::{
     AccountId, AccountLimits, Blueprint, NodeId,
     api::{
-        cell::{FormRaftGroup, Member, PlaintextSecretKey, PutAccount, PutLimits, PutSettings},
-        control_plane::ClaimResponse,
+        cell::{AccountDocument, AccountVersions, FormRaftGroup, Member, PlaintextSecretKey},
+        control_plane::{AccountState, ClaimResponse},
     },
 };
 use bulkhead_service::{
@@ -115,12 +115,16 @@ impl Cluster {
 
     /// Creates an account without access keys.
     pub async fn put_account(&self, account: AccountId) {
-        let request = PutAccount {
-            display_name: "tester".to_owned(),
-            email: "tester@example.com".to_owned(),
-            epoch: Default::default(),
-        };
-        self.admin.call_until_ok("PUT", &format!("/admin/v1/accounts/{account}"), &request).await;
+        self.put_document(account, Self::new_account_document()).await;
+    }
+
+    fn new_account_document() -> AccountDocument {
+        let document = AccountDocument::for_new_account("tester".to_owned(), "tester@example.com".to_owned());
+        AccountDocument { epoch: Default::default(), ..document }
+    }
+
+    async fn put_document(&self, account: AccountId, document: AccountDocument) {
+        self.admin.call_until_ok("PUT", &format!("/admin/v1/accounts/{account}/document"), &document).await;
     }
 
     /// Creates an access key of an account, and returns a client that uses it.
@@ -136,9 +140,11 @@ impl Cluster {
         serde_json::from_slice::<PlaintextSecretKey>(&response.body).expect("a secret").secret_access_key
     }
 
-    /// Sets an account's quota, whether it is suspended, and which of its access keys are disabled.
-    pub async fn put_settings(&self, account: AccountId, settings: &PutSettings) {
-        self.admin.call_until_ok("PUT", &format!("/admin/v1/accounts/{account}/settings"), settings).await;
+    /// Marks an account as being purged, which suspends it.
+    pub async fn begin_purge(&self, account: AccountId) {
+        let version = AccountVersions { limits: 0, settings: 1 };
+        let state = AccountState::Purging;
+        self.put_document(account, AccountDocument { version, state, ..Self::new_account_document() }).await;
     }
 
     /// Stops all nodes except the first, and returns the reason that the first node reports for not being ready.
@@ -162,8 +168,8 @@ impl Cluster {
     /// Sets the limits of the account that [`Self::start`] created.
     pub async fn put_limits(&self, limits: AccountLimits, version: u64) {
         let account = AccountId::new(AccountId::FIRST).expect("in range");
-        let path = format!("/admin/v1/accounts/{account}/limits");
-        self.admin.call_until_ok("PUT", &path, &PutLimits { limits, version }).await;
+        let version = AccountVersions { limits: version, settings: 0 };
+        self.put_document(account, AccountDocument { version, limits, ..Self::new_account_document() }).await;
     }
 
     /// Returns a client of one of the nodes, with the access key of the account that [`Self::start`] created.

@@ -6,7 +6,7 @@ use super::{
     cluster::Cluster,
     identities::{call_iam, create_user_client, retry_until_rejected},
 };
-use bulkhead_model::{AccessKeyId, AccountId, api::cell::PutSettings};
+use bulkhead_model::{AccessKeyId, AccountId};
 
 const ALLOW_ALL_POLICY: &str = r#"{"Statement":[{"Effect":"Allow","Action":"*","Resource":"*"}]}"#;
 const PUBLIC_READ_POLICY: &str =
@@ -48,8 +48,7 @@ pub async fn run_all(cluster: &Cluster) {
     }
 
     let purge_client = cluster.client_with_new_key(account, AccessKeyId::for_purge(account).as_str()).await;
-    let settings = |purging, version| PutSettings { purging, version, ..PutSettings::default() };
-    cluster.put_settings(account, &settings(true, 1)).await;
+    cluster.begin_purge(account).await;
     for client in [&owner, &bob, &other_account_client] {
         assert_error(&retry_until_rejected(client, get()).await, 403, "AccessDenied");
     }

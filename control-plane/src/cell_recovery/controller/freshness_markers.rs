@@ -52,8 +52,7 @@ impl PerCellController for FreshnessMarkerWriter {
 
         for (id, _) in cells.iter().filter(|(_, record)| cell::is_routed(&record.state)) {
             let Some(report) = self.cx.cell_monitor.recent_report(id) else { continue };
-            let serving_nodes =
-                report.nodes.iter().flat_map(|node| &node.status).filter(|node| node.is_serving == Some(true));
+            let serving_nodes = report.nodes.iter().flat_map(|node| &node.status).filter(|node| node.is_serving);
             let Some(most_advanced_node) = serving_nodes.max_by_key(|node| node.applied_index) else {
                 self.last_attempts.remove(id);
                 continue;

@@ -81,7 +81,7 @@ impl<'a> SurvivorSurvey<'a> {
     /// Returns the plan for recovering the cell, or `None` if the cell can elect a leader by itself.
     pub fn plan(&self) -> Option<CellRecoveryPlan> {
         let source = &self.survivors[0];
-        if self.survivors.iter().any(|survivor| survivor.status.is_serving == Some(true))
+        if self.survivors.iter().any(|survivor| survivor.status.is_serving)
             || source.index.voter_sets.iter().all(|voters| self.has_surviving_majority(voters))
         {
             return None;

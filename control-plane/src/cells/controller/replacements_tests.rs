@@ -44,7 +44,7 @@ fn status(node: u64, group: &MockRaftGroup) -> NodeStatus {
         blueprint_hash: String::new(),
         build: String::new(),
         ready: true,
-        is_serving: None,
+        is_serving: true,
         readiness_blockers: Vec::new(),
         leader: Some(NodeId(group.leader)),
         term: group.term,

@@ -105,7 +105,7 @@ async fn spawn_mock_node(fixture: &ControlPlaneFixture, node: u64, form_group_ca
             blueprint_hash: String::new(),
             build: BUILD.into(),
             ready,
-            is_serving: None,
+            is_serving: ready,
             readiness_blockers: Vec::new(),
             leader: None,
             term: 0,

@@ -342,7 +342,7 @@ pub mod tests {
             blueprint_hash: String::new(),
             build: String::new(),
             ready: true,
-            is_serving: None,
+            is_serving: true,
             readiness_blockers: Vec::new(),
             leader: Some(NodeId(leader)),
             term: 1,

@@ -40,11 +40,8 @@
 //! | `POST /admin/v1/changes` | [`AuditQuery`](super::audit::AuditQuery) | [`AuditQueryResult`](super::audit::AuditQueryResult): from this node only |
 //! | `POST /admin/v1/probe` | – | [`PlaintextSecretKey`]: the secret of the account for [probes](crate::probe), which is created if necessary |
 //! | `GET /admin/v1/lifecycle` | – | [`CellLifecycle`] |
-//! | `PUT /admin/v1/accounts/{account}/document` | [`AccountDocument`] | `204`; idempotent. `404` while a node runs an older build |
-//! | `PUT /admin/v1/accounts/{account}` | [`PutAccount`] | `204`; idempotent |
+//! | `PUT /admin/v1/accounts/{account}/document` | [`AccountDocument`] | `204`; idempotent |
 //! | `GET /admin/v1/accounts/{account}` | – | [`AccountUsage`] |
-//! | `PUT /admin/v1/accounts/{account}/limits` | [`PutLimits`] | `204`; idempotent: an older version changes nothing |
-//! | `PUT /admin/v1/accounts/{account}/settings` | [`PutSettings`] | `204`; idempotent: an older version changes nothing |
 //! | `DELETE /admin/v1/accounts/{account}` | – | `204`, or `409` while it has buckets |
 //! | `POST /admin/v1/accounts/{account}/purge` | – | [`AccountPurgeStatus`]; call it repeatedly until no buckets remain |
 //! | `POST /admin/v1/accounts/{account}/locks` | [`FindLocks`] | [`AccountLocks`]; changes nothing |
@@ -106,10 +103,7 @@ pub use rewind::{
 pub use summary::{CELL_SUMMARY_PATH, CellSummary, NodeSummary, RequestCounts, RequestGroup};
 pub use users::{ChangeUsers, CreatedUserKey, User, UserChange, UserChangeResult, UserKey};
 
-use super::control_plane::{Quota, ResourceAmounts};
-use crate::{
-    AccessKeyId, AccountId, AccountLimits, Az, CellId, ClaimId, EffectiveLimits, Epoch, FleetId, NodeId, Timestamp,
-};
+use crate::{AccountId, Az, CellId, ClaimId, EffectiveLimits, Epoch, FleetId, NodeId, Timestamp};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeMap, net::SocketAddr};
@@ -159,10 +153,9 @@ pub struct NodeStatus {
     pub build: String,
     /// Whether the node is ready. A rolling restart waits for this before it restarts the next node.
     pub ready: bool,
-    /// Whether the node serves tenants, which starts shortly before it is ready. `None` from older builds.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    /// Whether the node serves tenants, which starts shortly before it is ready.
     #[serde(rename = "serves")]
-    pub is_serving: Option<bool>,
+    pub is_serving: bool,
     /// The conditions that the node is waiting for before it is ready. Empty when the node is ready.
     #[serde(rename = "waits_for")]
     pub readiness_blockers: Vec<String>,
@@ -174,7 +167,7 @@ pub struct NodeStatus {
     pub members: Vec<Member>,
     /// The nodes that are joining: they follow the log, and have neither chunks nor a vote.
     pub learners: Vec<Member>,
-    /// The role of each member. Empty from older builds, in whose cells all members vote.
+    /// The role of each member.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub roles: Vec<MemberRole>,
     /// Whether the node restarted without its earlier data, or was expelled by a recovery. Such a node takes no part in
@@ -238,7 +231,7 @@ pub struct CellUsage {
     pub objects: u64,
     pub accounts: u64,
     pub buckets: u64,
-    /// The capacity that accounts have reserved but not used yet. `None` from older builds.
+    /// The capacity that accounts have reserved but not used yet. `None` if the node could not compute it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reserved_unused: Option<StorageAmount>,
     /// Capacity that small objects take in addition to `bytes`, because they are not erasure-coded. `None` in
@@ -327,13 +320,13 @@ pub struct NodeStorage {
     /// All disks together.
     #[serde(rename = "disk")]
     pub disk_totals: DiskStatus,
-    /// The individual disks. Empty from older builds.
+    /// The individual disks.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub disks: Vec<NodeDisk>,
     /// `None` unless the node stores several shards of a chunk.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub shard_disks: Option<ShardDiskCounts>,
-    /// The remaining repair work. `None` if no copies are missing, and from older builds.
+    /// The remaining repair work. `None` if no copies are missing.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[serde(rename = "redundancy")]
     pub repair_progress: Option<RepairProgress>,
@@ -506,47 +499,6 @@ pub struct ScrubRequest {
 pub struct ScrubProgress {
     /// Every chunk has been read since the first request, and the damaged ones were queued for repair.
     pub finished: bool,
-}
-
-/// Creates or updates an account.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
-pub struct PutAccount {
-    pub display_name: String,
-    pub email: String,
-    /// The cell rejects an epoch lower than one it has seen for this account.
-    pub epoch: Epoch,
-}
-
-/// Sets an account's limits.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
-pub struct PutLimits {
-    pub limits: AccountLimits,
-    /// Increases with each change of this account's limits. If two changes arrive out of order, the higher version
-    /// applies.
-    pub version: u64,
-}
-
-/// Sets an account's quota, reservation, suspension and disabled keys.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
-pub struct PutSettings {
-    pub quota: Quota,
-    /// All requests of the account are rejected.
-    pub suspended: bool,
-    /// The account's data is being deleted. All its requests are rejected, except those of the control plane
-    /// ([`AccessKeyId::for_purge`]).
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub purging: bool,
-    /// Requests signed with these keys are rejected.
-    pub disabled_keys: Vec<AccessKeyId>,
-    /// The capacity that the cell reserves for the account. With `None`, the cell reserves the account's quota, unless
-    /// that is the cell's default quota. Older builds reject the field.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub reserved: Option<ResourceAmounts>,
-    /// Increases with each change of these settings. If two changes arrive out of order, the higher version applies.
-    pub version: u64,
 }
 
 /// The amount of data that an account stores.

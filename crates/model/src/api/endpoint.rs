@@ -28,7 +28,7 @@ pub struct EndpointStatus {
     /// The advertised address for HTTPS.
     pub https: Option<SocketAddr>,
     /// The host names and wildcards in the HTTPS listener's certificates, and the advertised IP address if it is
-    /// covered. Absent without HTTPS, and in older builds.
+    /// covered. Absent without HTTPS.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub certificate_names: Option<Vec<String>>,
     /// Whether plain HTTP requests are redirected to HTTPS.

@@ -58,7 +58,7 @@ pub struct AccountUsageReport {
     /// The current contents of the account's queues, whatever the period. Absent if the account does not use queues.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub queues: Option<QueueUsage>,
-    /// The account's current size, whatever the period. Absent if its cell runs a build that does not report it.
+    /// The account's current size, whatever the period.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[serde(rename = "current")]
     pub current_size: Option<DataSize>,
@@ -126,7 +126,7 @@ pub struct BucketUsageReport {
     /// `null` for requests that refer to no bucket of the account.
     pub bucket: Option<String>,
     pub periods: Vec<PeriodUsage>,
-    /// The bucket's current size. Absent if the bucket is deleted, or if its cell runs a build that does not report it.
+    /// The bucket's current size. Absent if the bucket is deleted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[serde(rename = "current")]
     pub current_size: Option<DataSize>,

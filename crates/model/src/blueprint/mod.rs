@@ -283,16 +283,6 @@ impl Blueprint {
         self.account_quota.for_capacity(self.capacity.bytes, self.capacity.objects)
     }
 
-    /// Whether the blueprint has keys or values that a build rejects unless it supports format 12 of the control
-    /// plane's directory.
-    pub fn requires_directory_format_12(&self) -> bool {
-        !is_default(&self.hardware)
-            || self.erasure_config().is_some()
-            || self.topology.voters.is_some()
-            || self.capacity.inline_bytes.is_some()
-            || self.background.scrub_seconds > BackgroundIntervals::default().scrub_seconds
-    }
-
     /// Whether it is one of [`DEV_BLUEPRINTS`].
     pub fn is_dev(&self) -> bool {
         DEV_BLUEPRINTS.contains(&self.name.as_str())

@@ -105,7 +105,7 @@ pub fn node_summaries(fleet: &MockFleet, cell: &Cell, addresses: &[SocketAddr]) 
             blueprint_hash: fleet.blueprint_hash.clone(),
             build: BUILD_ID.into(),
             ready: true,
-            is_serving: Some(true),
+            is_serving: true,
             readiness_blockers: Vec::new(),
             leader: Some(NodeId(1)),
             term: 1,

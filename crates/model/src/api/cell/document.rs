@@ -1,6 +1,6 @@
 //! The account document: all of an account's settings that the control plane manages, sent to its cell in one request.
 
-use super::{PlaintextSecretKey, PutAccount, PutLimits, PutSettings};
+use super::PlaintextSecretKey;
 use crate::{
     AccessKeyId, AccountLimits, Epoch,
     api::control_plane::{AccountState, Quota, ResourceAmounts},
@@ -28,8 +28,8 @@ pub struct AccountDocument {
     pub deleted_keys: Vec<AccessKeyId>,
 }
 
-/// The version numbers of an account's limits and of its other settings. Limits have a separate version, because
-/// [`PutLimits`] and older builds change only the limits.
+/// The version numbers of an account's limits and of its other settings. Each increases with every change. If two
+/// changes arrive out of order, the higher version applies.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct AccountVersions {
@@ -46,22 +46,25 @@ pub struct NewKey {
 }
 
 impl AccountDocument {
-    pub fn to_put_account(&self) -> PutAccount {
-        PutAccount { display_name: self.display_name.clone(), email: self.email.clone(), epoch: self.epoch }
-    }
-
-    pub fn to_put_limits(&self) -> PutLimits {
-        PutLimits { limits: self.limits, version: self.version.limits }
-    }
-
-    pub fn to_put_settings(&self) -> PutSettings {
-        PutSettings {
-            quota: self.quota,
-            suspended: matches!(self.state, AccountState::Suspended | AccountState::Deleted),
-            purging: self.state == AccountState::Purging,
-            disabled_keys: self.disabled_keys.clone(),
-            reserved: Some(self.reserved),
-            version: self.version.settings,
+    /// Returns the document that creates an account without keys, limits or a quota.
+    pub fn for_new_account(display_name: String, email: String) -> Self {
+        Self {
+            version: AccountVersions { limits: 0, settings: 0 },
+            state: AccountState::Creating,
+            display_name,
+            email,
+            epoch: Epoch(1),
+            limits: AccountLimits::default(),
+            quota: Quota::default(),
+            reserved: ResourceAmounts::default(),
+            new_key: None,
+            disabled_keys: Vec::new(),
+            deleted_keys: Vec::new(),
         }
+    }
+
+    /// Whether the cell must reject the account's requests.
+    pub fn is_suspended(&self) -> bool {
+        matches!(self.state, AccountState::Suspended | AccountState::Deleted | AccountState::Purging)
     }
 }
