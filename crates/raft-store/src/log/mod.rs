@@ -233,10 +233,14 @@ fn open(dir: &Path, file_bytes_max: usize) -> io::Result<RaftLog<LogTypes>> {
     config.log_cache_capacity = Some(LOG_CACHE_BYTES_MAX);
 
     let config = Arc::new(config);
-    match RaftLog::open(Arc::clone(&config)) {
+    let mut log = match RaftLog::open(Arc::clone(&config)) {
         Err(_) if torn_tail::truncate_torn_tail(&config)? => RaftLog::open(config),
         result => result,
-    }
+    }?;
+
+    // A crash may have interrupted a purge before this step.
+    writer::move_end_to_purged_id(&mut log)?;
+    Ok(log)
 }
 
 fn read_files(log: &RaftLog<LogTypes>, indexes: Range<u64>, bytes_max: usize) -> io::Result<Vec<Entry>> {

@@ -29,6 +29,9 @@ enum Step {
     Purge {
         entry_offset: u64,
     },
+    /// The purge that follows the installation of a checkpoint. The checkpoint covers more entries than the log has,
+    /// but is from an earlier term than the last of them.
+    PurgeBeyondEnd,
     Vote,
     Commit,
     /// A power failure. `kept_256ths` is the fraction of the unsynced bytes that remain, in 256ths. With `zero_fill`
@@ -45,6 +48,7 @@ fn step() -> impl Strategy<Value = Step> {
         6 => (1..6_u64, 0..1500_usize, any::<bool>()).prop_map(|(entries, bytes, wait_for_sync)| Step::Append { entry_count: entries, entry_bytes: bytes, wait_for_sync }),
         1 => (0..4_u64).prop_map(|count| Step::Truncate { count }),
         1 => (0..6_u64).prop_map(|offset| Step::Purge { entry_offset: offset }),
+        1 => Just(Step::PurgeBeyondEnd),
         1 => Just(Step::Vote),
         1 => Just(Step::Commit),
         3 => (0..=256_u64, any::<bool>()).prop_map(|(kept_256ths, zero_fill)| Step::PowerFailure { kept_256ths, zero_fill }),
@@ -193,6 +197,22 @@ impl Harness {
                 contents.purged = Some(up_to);
                 self.log().purge(up_to).await.expect("purged");
             }
+            Step::PurgeBeyondEnd => {
+                let Some(last) = contents.last() else { return };
+                let up_to = LogId::new(LeaderId { term: last.leader_id.term - 1, node_id: 1 }, last.index() + 3);
+                let ids = contents.entries.iter().map(|entry| entry.log_id);
+                let last_committed = ids.rev().find(|id| Some(id.index()) <= self.committed).or(contents.purged);
+                // A checkpoint includes every committed entry.
+                if last_committed.is_none_or(|committed| committed > up_to) {
+                    return;
+                }
+
+                contents.vote = Some(self.vote().await);
+                self.files_before_purge = self.file_lengths().into_keys().collect();
+                contents.entries.clear();
+                contents.purged = Some(up_to);
+                self.log().purge(up_to).await.expect("purged");
+            }
             Step::Vote => {
                 self.vote().await;
                 return;
@@ -260,7 +280,9 @@ async fn run(steps: Vec<Step>) -> Result<(), TestCaseError> {
             Step::Append { entry_count: entries, entry_bytes: bytes, wait_for_sync } => {
                 harness.append(entries, bytes, wait_for_sync).await
             }
-            Step::Truncate { .. } | Step::Purge { .. } | Step::Vote | Step::Commit => harness.apply_step(&step).await,
+            Step::Truncate { .. } | Step::Purge { .. } | Step::PurgeBeyondEnd | Step::Vote | Step::Commit => {
+                harness.apply_step(&step).await
+            }
             Step::PowerFailure { .. } | Step::KillProcess => {
                 harness.log = None;
                 if let Step::PowerFailure { kept_256ths, zero_fill } = step {

@@ -34,6 +34,12 @@ pub(super) enum EntryLookup {
     InFiles(Range<u64>),
 }
 
+/// Whether a log that ends with `last` is too short to hold `id`. Comparing the ids would not tell, because the log may
+/// end with uncommitted entries of a later term.
+pub(super) fn ends_before(last: Option<LogId>, id: Option<LogId>) -> bool {
+    position_after(last.as_ref()) < position_after(id.as_ref())
+}
+
 impl Tail {
     /// The state of a log that was just opened: all its entries are in the files.
     pub fn new(vote: Option<Vote>, committed: Option<LogId>, purged: Option<LogId>, last: Option<LogId>) -> Self {
@@ -50,7 +56,7 @@ impl Tail {
     /// Records the committed log id, unless the log ends before it. That happens between the installation of a
     /// checkpoint and the purge that follows.
     pub fn set_committed(&mut self, committed: Option<LogId>) {
-        if committed > self.committed && committed <= self.last {
+        if committed > self.committed && committed <= self.last && !ends_before(self.last, committed) {
             self.committed = committed;
             self.is_committed_id_unwritten = true;
         }
@@ -83,6 +89,9 @@ impl Tail {
     /// Removes the entries up to and including `up_to`.
     pub fn purge(&mut self, up_to: LogId) {
         self.purged = self.purged.max(Some(up_to));
+        if ends_before(self.last, self.purged) {
+            self.truncate(self.purged);
+        }
         self.last = self.last.max(Some(up_to));
         while let Some((_, entry)) = self.newest_entries.pop_front_if(|(_, entry)| entry.log_id <= up_to) {
             self.cached_bytes -= payload_bytes(&entry.payload);

@@ -16,6 +16,7 @@ use openraft::{
     testing::log::{StoreBuilder, Suite},
     type_config::TypeConfigExt,
 };
+use raft_log::api::raft_log_writer::RaftLogWriter as _;
 use std::{
     pin::pin,
     sync::mpsc,
@@ -69,7 +70,11 @@ async fn open_log(dir: &Path) -> LogStore {
 }
 
 fn entry(index: u64, bytes: usize) -> Entry {
-    let id = LogId::new(LeaderId { term: 1, node_id: 1 }, index);
+    entry_in_term(1, index, bytes)
+}
+
+fn entry_in_term(term: u64, index: u64, bytes: usize) -> Entry {
+    let id = LogId::new(LeaderId { term, node_id: 1 }, index);
     Entry::new(id, EntryPayload::Normal(Command(vec![7; bytes].into())))
 }
 
@@ -262,11 +267,6 @@ async fn consensus_does_not_wait_while_the_state_is_synced_for_a_purge() {
 #[tokio::test]
 async fn older_term_entries_after_truncation_across_files_survive_restart() {
     let dir = TempDir::new().expect("a directory");
-    let entry_in_term = |term, index, bytes| {
-        let id = LogId::new(LeaderId { term, node_id: 1 }, index);
-        Entry::new(id, EntryPayload::Normal(Command(vec![7; bytes].into())))
-    };
-
     let mut log = open_log(dir.path()).await;
     log.blocking_append((0..=50).map(|index| entry_in_term(1, index, 100))).await.expect("appended");
     // This entry fills the file, so the next ones go to a new file.
@@ -279,6 +279,46 @@ async fn older_term_entries_after_truncation_across_files_survive_restart() {
     let entries = open_log(dir.path()).await.try_get_log_entries(..).await.expect("readable");
     assert_eq!(entries.len(), 62);
     assert_eq!(entries[60], entry_in_term(1, 60, 100));
+}
+
+/// Opens a log that ends with an uncommitted entry of term 5. Also returns the id of a checkpoint from term 3 that
+/// covers more entries.
+async fn open_log_behind_checkpoint(dir: &Path) -> (LogStore, LogId) {
+    let mut log = open_log(dir).await;
+    log.blocking_append([entry(0, 10), entry(1, 10), entry_in_term(5, 2, 10)]).await.expect("appended");
+    log.save_committed(Some(entry(1, 0).log_id)).await.expect("committed");
+    (log, entry_in_term(3, 20, 0).log_id)
+}
+
+#[tokio::test]
+async fn checkpoint_replaces_a_shorter_log_that_ends_in_a_later_term() {
+    let dir = TempDir::new().expect("a directory");
+    let (mut log, checkpoint) = open_log_behind_checkpoint(dir.path()).await;
+    log.save_committed(Some(checkpoint)).await.expect("a commit beyond the end of the log is ignored");
+    assert_eq!(log.read_committed().await.expect("readable"), Some(entry(1, 0).log_id));
+
+    log.purge(checkpoint).await.expect("purged");
+    assert_eq!(log.get_log_state().await.expect("readable").last_log_id, Some(checkpoint));
+
+    let next_entries = [entry_in_term(3, 21, 10), entry_in_term(6, 22, 10)];
+    log.blocking_append(next_entries.clone()).await.expect("the log continues after the checkpoint");
+    assert_eq!(log.try_get_log_entries(..).await.expect("readable"), next_entries);
+    drop(log);
+
+    assert_eq!(open_log(dir.path()).await.try_get_log_entries(..).await.expect("readable"), next_entries);
+}
+
+#[tokio::test]
+async fn opening_finishes_an_interrupted_purge_beyond_the_end_of_the_log() {
+    let dir = TempDir::new().expect("a directory");
+    let (log, checkpoint) = open_log_behind_checkpoint(dir.path()).await;
+    log.inner.files.log.write().purge(StoredLogId(checkpoint)).expect("purged");
+    log.sync().await.expect("synced");
+    drop(log);
+
+    let mut log = open_log(dir.path()).await;
+    assert_eq!(log.get_log_state().await.expect("readable").last_log_id, Some(checkpoint));
+    log.blocking_append([entry_in_term(6, 21, 10)]).await.expect("the log continues after the checkpoint");
 }
 
 #[tokio::test]

@@ -8,7 +8,7 @@
 //!
 //! Invariant: after a failed write nothing more is written, and every pending sync is reported as failed.
 
-use super::{BeforePurgeHook, LogPayload, LogTypes, StoredLogId, StoredVote, sync_delay::SyncDelay};
+use super::{BeforePurgeHook, LogPayload, LogTypes, StoredLogId, StoredVote, sync_delay::SyncDelay, tail::ends_before};
 use crate::types::{Entry, LogId, Vote, position_after};
 use bulkhead_service::{env::Clock, fail_point::FailPoint};
 use parking_lot::RwLock;
@@ -145,6 +145,7 @@ impl LogFiles {
             LogChange::Truncate(from) => drop(log.truncate(from)?),
             LogChange::Purge(up_to) => {
                 log.purge(StoredLogId(up_to))?;
+                move_end_to_purged_id(&mut log)?;
                 FailPoint::LogPurged.hit();
             }
         }
@@ -153,6 +154,19 @@ impl LogFiles {
         self.last_written_sequence.store(write.sequence_number, Ordering::Release);
         Ok(write.completion)
     }
+}
+
+/// Makes the log continue after the last purged id, if it ends before that id.
+///
+/// When openraft installs a checkpoint, it does not truncate a shorter log that ends in a later term. `raft-log` keeps
+/// the greater id as its end, and would reject the entry that follows the checkpoint as not consecutive.
+pub(super) fn move_end_to_purged_id(log: &mut RaftLog<LogTypes>) -> io::Result<()> {
+    let last = log.log_state().last().map(|log_id| log_id.0);
+    let purged = log.log_state().purged().map(|log_id| log_id.0);
+    if ends_before(last, purged) {
+        log.truncate(position_after(purged.as_ref()))?;
+    }
+    Ok(())
 }
 
 /// Sends writes to the thread. Dropping it waits until everything queued is written.

@@ -170,7 +170,8 @@ impl RaftLogStorage<TypeConfig> for MemoryLog {
         let Some(committed) = committed else { return Ok(()) };
         let should_skip = {
             let state = self.inner.state.lock();
-            state.last_log_id() < Some(committed) || state.committed >= Some(committed)
+            let is_beyond_end = state.last_log_id().is_none_or(|last| last < committed || last.index < committed.index);
+            is_beyond_end || state.committed >= Some(committed)
         };
 
         if !should_skip {
