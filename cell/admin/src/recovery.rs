@@ -50,6 +50,7 @@ async fn get_index_status(State(admin): State<AdminState>) -> Result<Json<IndexC
     let log_end = replica.log_end().await?;
     Ok(Json(IndexCopyStatus {
         last_log_id: log_end,
+        log_outline: Some(replica.log_outline().await?),
         last_change_at: admin.index.local_view().last_command_time()?,
         is_damaged: replica.damage_reason().is_some(),
         voter_sets: replica.voter_sets(),

@@ -45,7 +45,7 @@ async fn require_cell_in_service(cx: &Context, id: &CellId) -> Result<Cell, Http
 
 async fn plan(State(cx): State<Context>, PathId(id): PathId<CellId>) -> ApiResult<Option<CellRecoveryPlan>> {
     let cell = require_cell_in_service(&cx, &id).await?;
-    Ok(Json(SurvivorSurvey::collect(&cx, &id, &cell).await?.plan()))
+    Ok(Json(SurvivorSurvey::collect(&cx, &id, &cell).await?.plan()?))
 }
 
 async fn start(
@@ -56,7 +56,7 @@ async fn start(
     cx.require_directory_verified().await?;
     let cell = require_cell_in_service(&cx, &id).await?;
     let survey = SurvivorSurvey::collect(&cx, &id, &cell).await?;
-    let Some(plan) = survey.plan().filter(|plan| plan.expelled == confirmed_plan.expelled) else {
+    let Some(plan) = survey.plan()?.filter(|plan| plan.expelled == confirmed_plan.expelled) else {
         return Err(HttpError::conflict(format!(
             "a node of cell {id} has started or stopped meanwhile; run the command again"
         )));

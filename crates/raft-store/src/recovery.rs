@@ -1,8 +1,8 @@
 //! Forms a Raft group again after most of its voters are lost. Entries that no survivor has are lost too.
 //!
 //! 1. Every survivor [expels](Replica::expel) the nodes that are down, and reports where its log ends.
-//! 2. The survivor with the newest log [appends](Replica::recover_as_sole_voter) a membership with itself as sole
-//!    voter.
+//! 2. Of the survivors that [have every entry known to be committed](Replica::log_outline), the one with the newest log
+//!    [appends](Replica::recover_as_sole_voter) a membership with itself as sole voter.
 //! 3. That node elects itself, and [promotes](crate::voters) the others as they catch up.
 //!
 //! Expelled nodes keep their slots (positions in the group) until they are replaced, so no data moves. Every step is
@@ -14,20 +14,24 @@ use crate::{
     membership::{MembershipError, membership_error},
     slots,
     snapshot::run_blocking,
-    types::{Command, Entry, LogId, Membership, Peer, Vote},
+    types::{Command, Entry, LogId, Membership, Peer, Vote, position_after},
 };
 use bulkhead_model::{
     NodeId,
-    api::cell::{LastLogId, Member},
+    api::cell::{LastLogId, LogOutline, Member},
 };
 use bytes::Bytes;
-use futures::future::BoxFuture;
+use futures::{TryStreamExt as _, future::BoxFuture};
 use openraft::{
-    EntryPayload, async_runtime::watch::WatchReceiver as _, entry::RaftEntry as _, raft::AppendEntriesRequest,
-    storage::RaftLogStorage as _,
+    EntryPayload,
+    async_runtime::watch::WatchReceiver as _,
+    entry::RaftEntry as _,
+    raft::AppendEntriesRequest,
+    storage::{RaftLogReader as _, RaftLogStorage as _},
 };
 use std::{
     collections::{BTreeMap, BTreeSet},
+    pin::pin,
     sync::Arc,
 };
 
@@ -40,10 +44,31 @@ impl Replica {
     /// # Errors
     /// Fails if the log cannot be read.
     pub fn log_end(&self) -> BoxFuture<'_, Result<Option<LastLogId>, MembershipError>> {
+        Box::pin(async move { Ok(self.last_log_id_if_usable().await?.map(to_last_log_id)) })
+    }
+
+    /// Returns the last entry that this node knows to be committed, and which leaders wrote the entries after it. Works
+    /// even if consensus has stopped on this node.
+    ///
+    /// # Errors
+    /// Fails if the log cannot be read.
+    pub fn log_outline(&self) -> BoxFuture<'_, Result<LogOutline, MembershipError>> {
         Box::pin(async move {
-            let to_last_log_id =
-                |id: LogId| LastLogId { term: id.leader_id.term, leader: id.leader_id.node_id, index: id.index };
-            Ok(self.last_log_id_if_usable().await?.map(to_last_log_id))
+            let mut log = self.inner.log.clone();
+            let applied = self.inner.raft.metrics().borrow_watched().last_applied;
+            let committed = log.read_committed().await.map_err(membership_error)?.max(applied);
+
+            let mut ends_by_leader = BTreeMap::new();
+            let mut entries = pin!(log.entries_stream(position_after(committed.as_ref())..).await);
+            while let Some(entry) = entries.try_next().await.map_err(membership_error)? {
+                let id = to_last_log_id(entry.log_id);
+                ends_by_leader.insert((id.term, id.leader), id);
+            }
+
+            Ok(LogOutline {
+                last_committed: committed.map(to_last_log_id),
+                uncommitted_ends: ends_by_leader.into_values().collect(),
+            })
         })
     }
 
@@ -126,6 +151,10 @@ impl Replica {
             raft.append_entries(request).await.map_err(membership_error)?.map(drop).map_err(membership_error)
         })
     }
+}
+
+fn to_last_log_id(id: LogId) -> LastLogId {
+    LastLogId { term: id.leader_id.term, leader: id.leader_id.node_id, index: id.index }
 }
 
 /// Builds a membership in which `voter` is the only voter. The slots are reassigned to `members`, because this node's

@@ -3,4 +3,5 @@
 pub mod accounts;
 mod copies;
 pub mod expelled;
+mod source;
 pub mod survivors;

@@ -1,6 +1,6 @@
-//! Finds the nodes of a cell that still have an index (the survivors), and makes the newest of those indexes the cell's
-//! index.
+//! Finds the nodes of a cell that still have an index (the survivors), and makes one of those indexes the cell's index.
 
+use super::source::{self, IncomparableLogs, SurvivorLog};
 use crate::{cell_client::CellError, context::Context, directory::record::Cell, http::error::HttpError};
 use bulkhead_api::{CellNode, CellRecoveryPlan};
 use bulkhead_model::{
@@ -8,7 +8,6 @@ use bulkhead_model::{
     api::cell::{IndexCopyStatus, Member, NodeStatus, RecoverIndex},
 };
 use futures::future::try_join_all;
-use http::StatusCode;
 use std::collections::BTreeSet;
 
 struct Survivor {
@@ -17,10 +16,21 @@ struct Survivor {
     index: IndexCopyStatus,
 }
 
+impl Survivor {
+    fn log(&self) -> SurvivorLog<'_> {
+        SurvivorLog {
+            node: self.node.node,
+            applied_count: self.status.applied_index,
+            last_id: self.index.last_log_id,
+            outline: self.index.log_outline.as_ref(),
+        }
+    }
+}
+
 pub struct SurvivorSurvey<'a> {
     id: &'a CellId,
     cell: &'a Cell,
-    /// Never empty. The node with the newest index comes first.
+    /// Never empty. The node with the greatest log comes first.
     survivors: Vec<Survivor>,
 }
 
@@ -43,16 +53,7 @@ async fn query_survivor(cx: &Context, id: &CellId, node: &CellNode) -> Result<Op
         }
     };
 
-    let index = match cx.cell_admin.index_copy_status(id, node.admin).await {
-        Err(CellError::Rejected { status: StatusCode::NOT_FOUND, .. }) => {
-            let node = node.node;
-            return Err(HttpError::conflict(format!(
-                "the build of node {id}-{node} cannot recover a cell; upgrade it"
-            )));
-        }
-        index => index?,
-    };
-
+    let index = cx.cell_admin.index_copy_status(id, node.admin).await?;
     Ok(index.last_log_id.is_some().then(|| Survivor { node: node.clone(), status, index }))
 }
 
@@ -78,21 +79,40 @@ impl<'a> SurvivorSurvey<'a> {
         self.survivors.iter().any(|survivor| survivor.node.node == node)
     }
 
+    /// Returns the survivor from whose index the cell is recovered.
+    fn source(&self) -> Result<&Survivor, HttpError> {
+        let id = self.id;
+        let logs: Vec<_> = self.survivors.iter().map(Survivor::log).collect();
+        let position = source::select(&logs).map_err(|IncomparableLogs { candidate, other }| {
+            HttpError::conflict(format!(
+                "cannot tell whether node {id}-{candidate} has every change that node {id}-{other} has applied, \
+                 because release 0.1.0 does not report enough of its log. Retry with this release on both nodes. Or \
+                 stop {id}-{candidate} and retry, and save its writes after the recovery has expelled it"
+            ))
+        })?;
+
+        Ok(&self.survivors[position])
+    }
+
     /// Returns the plan for recovering the cell, or `None` if the cell can elect a leader by itself.
-    pub fn plan(&self) -> Option<CellRecoveryPlan> {
-        let source = &self.survivors[0];
+    pub fn plan(&self) -> Result<Option<CellRecoveryPlan>, HttpError> {
         if self.survivors.iter().any(|survivor| survivor.status.is_serving)
-            || source.index.voter_sets.iter().all(|voters| self.has_surviving_majority(voters))
+            || self.survivors[0].index.voter_sets.iter().all(|voters| self.has_surviving_majority(voters))
         {
-            return None;
+            return Ok(None);
         }
 
+        let source = self.source()?;
         let group_members =
             self.survivors.iter().flat_map(|survivor| survivor.status.members.iter().chain(&survivor.status.learners));
         let known_nodes: BTreeSet<_> =
             group_members.map(|member| member.node).chain(self.cell.nodes.iter().map(|node| node.node)).collect();
         let expelled = known_nodes.into_iter().filter(|node| !self.has_survived(*node)).collect();
-        Some(CellRecoveryPlan { source_node: source.node.node, last_change_at: source.index.last_change_at, expelled })
+        Ok(Some(CellRecoveryPlan {
+            source_node: source.node.node,
+            last_change_at: source.index.last_change_at,
+            expelled,
+        }))
     }
 
     fn has_surviving_majority(&self, voters: &[NodeId]) -> bool {
@@ -114,15 +134,16 @@ impl<'a> SurvivorSurvey<'a> {
             return Err(HttpError::conflict("a surviving node has stopped responding; start it, and retry"));
         }
 
+        let source = new_survey.source()?;
         let term = new_survey.survivors.iter().map(|survivor| survivor.status.term + 1).max().unwrap_or_default();
-        let request = RecoverIndex { term, members: new_survey.members(), expelled, at: cx.env.clock.wall_time() };
-        Ok(cx.cell_admin.recover_index(id, new_survey.survivors[0].node.admin, &request).await?)
+        let request =
+            RecoverIndex { term, members: new_survey.members(&source.status), expelled, at: cx.env.clock.wall_time() };
+        Ok(cx.cell_admin.recover_index(id, source.node.admin, &request).await?)
     }
 
     /// Returns the members of the recovered Raft group, one for each slot of the cell. If the new node of a replacement
     /// has already taken over, it is used even though the directory has not recorded that yet.
-    fn members(&self) -> Vec<Member> {
-        let source_status = &self.survivors[0].status;
+    fn members(&self, source_status: &NodeStatus) -> Vec<Member> {
         let is_member = |node: NodeId| source_status.members.iter().any(|member| member.node == node);
         let finished_replacement = self.cell.replacement.as_ref().filter(|replacement| {
             replacement.new == source_status.node || is_member(replacement.new) && replacement.old != source_status.node

@@ -93,7 +93,9 @@ pub use lifecycle::{BucketLifecycle, CellLifecycle, LifecyclePass, RULES_PER_RES
 pub use locks::{AccountLocks, FindLocks};
 pub use purge::AccountPurgeStatus;
 pub use queues::{QueueProblem, QueueProblemKind, QueueScanResult};
-pub use recovery::{FreshnessMarker, IndexCopyStatus, IndexRecovery, LastLogId, RecoverIndex, UncheckedAccount};
+pub use recovery::{
+    FreshnessMarker, IndexCopyStatus, IndexRecovery, LastLogId, LogOutline, RecoverIndex, UncheckedAccount,
+};
 pub use restrictions::{AccountRestrictions, AccountsNeedingAction, ActivateCopy, ReplicaLoss, ResendReplicas};
 pub use rewind::{
     BeginRewind, BucketHistoryStatus, CancelRewind, EraseHistory, KeyDeletion, PausedActions, PausedLifecycleRules,

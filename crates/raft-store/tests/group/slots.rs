@@ -10,7 +10,7 @@ use bulkhead_raft_store::{ApplyOutput, Replica, Slot, StateColumnFamily, StateMa
 use std::{sync::Arc, time::Duration};
 use tokio::time::{sleep, timeout};
 
-/// A state machine that allows memberships with slots in format [`NEWER_FORMAT`] and later.
+/// A state machine whose groups have slots.
 struct SlotAwareMachine(KeyValueMachine);
 
 impl StateMachine for SlotAwareMachine {
@@ -22,8 +22,8 @@ impl StateMachine for SlotAwareMachine {
         self.0.newest_format
     }
 
-    fn allows_slots(&self, format: u8) -> bool {
-        format >= NEWER_FORMAT
+    fn uses_slots(&self) -> bool {
+        true
     }
 
     fn format_of(&self, command: &[u8]) -> u8 {
@@ -42,12 +42,11 @@ struct NineNodeGroup {
 }
 
 impl NineNodeGroup {
-    /// Starts nine nodes without forming a group. Nodes 1 to 3 are in the first AZ, and so on. Node 9 reads formats up
-    /// to `last_node_format`.
-    async fn start_unformed(last_node_format: u8) -> Self {
+    /// Starts nine nodes without forming a group. Nodes 1 to 3 are in the first AZ, and so on.
+    async fn start_unformed() -> Self {
         let mut group = SimulatedGroup::default();
         for index in 0..9 {
-            let newest_format = if index == 8 { last_node_format } else { NEWER_FORMAT };
+            let newest_format = NEWER_FORMAT;
             group
                 .add_node(&format!("az-{}", index / 3), Arc::new(SlotAwareMachine(KeyValueMachine { newest_format })))
                 .await;
@@ -55,12 +54,11 @@ impl NineNodeGroup {
         Self { group, desired_members: (1..=9).map(NodeId).collect() }
     }
 
-    async fn start_and_form(voter_count: usize, last_node_format: u8) -> Self {
-        let fixture = Self::start_unformed(last_node_format).await;
+    async fn start_and_form(voter_count: usize) -> Self {
+        let fixture = Self::start_unformed().await;
         fixture.node(1).form_group_with_voters(&fixture.group.members, voter_count).await.expect("formed");
         fixture.write_and_assert_all_read("formed").await;
-        wait_until("the version is raised", || (fixture.node(1).format_version() == last_node_format).then_some(()))
-            .await;
+        wait_until("the version is raised", || (fixture.node(1).format_version() == NEWER_FORMAT).then_some(())).await;
         fixture
     }
 
@@ -116,7 +114,7 @@ impl NineNodeGroup {
     }
 
     async fn run_with_learner_promotion(&self, scenario: impl Future<Output = ()>) {
-        let tasks = self.group.nodes.iter().map(|node| node.clone().maintain_voters(3, NEWER_FORMAT));
+        let tasks = self.group.nodes.iter().map(|node| node.clone().maintain_voters(3));
         tokio::select! {
             _ = futures::future::join_all(tasks) => panic!("all nodes have stopped"),
             () = scenario => {}
@@ -135,7 +133,7 @@ impl NineNodeGroup {
 #[tokio::test(start_paused = true)]
 async fn replacements_inherit_the_slots_and_votes_of_a_leader_and_of_a_lost_az() {
     for (voters_before, voters_after) in [(&[1, 4, 7][..], &[7, 10, 13][..]), (&[1, 2, 4, 5, 7], &[2, 7, 10, 12, 13])] {
-        let mut fixture = NineNodeGroup::start_and_form(voters_before.len(), NEWER_FORMAT).await;
+        let mut fixture = NineNodeGroup::start_and_form(voters_before.len()).await;
         assert_eq!(fixture.voters(), voters_before);
         for lost in 4..=6 {
             fixture.node(lost).shutdown().await;
@@ -155,7 +153,7 @@ async fn replacements_inherit_the_slots_and_votes_of_a_leader_and_of_a_lost_az()
 
 #[tokio::test(start_paused = true)]
 async fn dead_voter_loses_its_vote_only_to_a_learner_of_its_az() {
-    let fixture = NineNodeGroup::start_and_form(3, NEWER_FORMAT).await;
+    let fixture = NineNodeGroup::start_and_form(3).await;
     let scenario = async {
         fixture.isolate(&[4, 5, 6]);
         sleep(Duration::from_secs(300)).await;
@@ -177,7 +175,7 @@ async fn dead_voter_loses_its_vote_only_to_a_learner_of_its_az() {
 
 #[tokio::test(start_paused = true)]
 async fn learner_recovers_the_group_and_the_old_majority_never_serves_again() {
-    let fixture = NineNodeGroup::start_and_form(3, NEWER_FORMAT).await;
+    let fixture = NineNodeGroup::start_and_form(3).await;
     let lost_voters = [1, 4, 7];
     let scenario = async {
         fixture.isolate(&lost_voters);
@@ -213,7 +211,7 @@ async fn learner_recovers_the_group_and_the_old_majority_never_serves_again() {
 
 #[tokio::test(start_paused = true)]
 async fn state_of_expelled_node_includes_possibly_uncommitted_entries() {
-    let fixture = NineNodeGroup::start_and_form(3, NEWER_FORMAT).await;
+    let fixture = NineNodeGroup::start_and_form(3).await;
     let leader = fixture.leader().await;
     let id = leader.status().leader.expect("the node is the leader");
     assert!(
@@ -232,8 +230,26 @@ async fn state_of_expelled_node_includes_possibly_uncommitted_entries() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn log_outline_separates_committed_from_uncommitted_entries() {
+    let fixture = NineNodeGroup::start_and_form(3, NEWER_FORMAT).await;
+    let leader = fixture.leader().await;
+    let id = leader.status().leader.expect("the node is the leader");
+    leader.propose(put_command("k", "committed"), deadline()).await.expect("committed");
+    let last_committed = leader.log_end().await.expect("readable");
+
+    fixture.isolate(&[id.0]);
+    assert!(leader.propose(put_command("k", "uncommitted"), deadline()).await.is_err());
+    let last_uncommitted = leader.log_end().await.expect("readable").expect("the log has entries");
+
+    let outline = leader.log_outline().await.expect("readable");
+    assert_eq!(outline.last_committed, last_committed);
+    assert_eq!(outline.uncommitted_ends, [last_uncommitted]);
+    fixture.group.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn change_that_drops_a_learner_or_moves_a_slot_across_azs_is_rejected() {
-    let mut fixture = NineNodeGroup::start_and_form(3, NEWER_FORMAT).await;
+    let mut fixture = NineNodeGroup::start_and_form(3).await;
     fixture.add_replacement_for(2).await;
     for (nodes, expected_error) in [
         (vec![1, 4, 7], "node 2 cannot leave"),
@@ -259,7 +275,7 @@ async fn change_that_drops_a_learner_or_moves_a_slot_across_azs_is_rejected() {
 
 #[tokio::test(start_paused = true)]
 async fn forming_and_replacing_continue_after_an_interruption() {
-    let mut fixture = NineNodeGroup::start_unformed(NEWER_FORMAT).await;
+    let mut fixture = NineNodeGroup::start_unformed().await;
     let members = fixture.group.members.clone();
     fixture.group.drop_appends_from(Some(1));
     fixture.node(1).form_group_with_voters(&members, 3).await.expect_err("nothing is committed");
@@ -291,19 +307,14 @@ async fn forming_and_replacing_continue_after_an_interruption() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn replacement_in_slotless_group_inherits_slot_only_if_all_support_slots() {
-    for (voter_count, last_node_format, expected_slot) in [(3, 1, 11), (9, NEWER_FORMAT, 2)] {
-        let mut fixture = NineNodeGroup::start_and_form(voter_count, last_node_format).await;
-        for old_node in [2, 10] {
-            fixture.add_replacement_for(old_node).await;
-            fixture.apply_desired_members().await;
-        }
-
-        fixture.write_and_assert_all_read("replaced").await;
-        assert_eq!(
-            (fixture.voters().len(), fixture.slot(3), fixture.slot(11)),
-            (9, Slot::HashRing(3), Slot::HashRing(expected_slot))
-        );
-        fixture.group.stop().await;
+async fn replacement_in_slotless_group_inherits_the_slot() {
+    let mut fixture = NineNodeGroup::start_and_form(9).await;
+    for old_node in [2, 10] {
+        fixture.add_replacement_for(old_node).await;
+        fixture.apply_desired_members().await;
     }
+
+    fixture.write_and_assert_all_read("replaced").await;
+    assert_eq!((fixture.voters().len(), fixture.slot(3), fixture.slot(11)), (9, Slot::HashRing(3), Slot::HashRing(2)));
+    fixture.group.stop().await;
 }

@@ -4,13 +4,22 @@ use super::Member;
 use crate::{AccountId, NodeId, Timestamp};
 use serde::{Deserialize, Serialize};
 
-/// The id of the last entry of a Raft log. If two logs are compared by this value, the greater one has every committed
-/// entry of the other.
+/// The id of the last entry of a Raft log, or of a part of one. Ids are ordered as in elections. The log with the
+/// greater id may still lack committed entries of the other.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct LastLogId {
     pub term: u64,
     pub leader: u64,
     pub index: u64,
+}
+
+/// Describes a Raft log well enough to tell whether it has a given committed entry.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LogOutline {
+    /// The last entry that the node knows to be committed.
+    pub last_committed: Option<LastLogId>,
+    /// The last entry of each leader among the later entries, in the order of the log.
+    pub uncommitted_ends: Vec<LastLogId>,
 }
 
 /// The state of one node's copy of the index.
@@ -19,6 +28,9 @@ pub struct IndexCopyStatus {
     /// `None` if the node has lost its data.
     #[serde(rename = "log_end")]
     pub last_log_id: Option<LastLogId>,
+    /// `None` from release 0.1.0.
+    #[serde(default)]
+    pub log_outline: Option<LogOutline>,
     /// The time of the last change that the node has applied.
     #[serde(rename = "last_change")]
     pub last_change_at: Timestamp,
