@@ -7,7 +7,6 @@ use super::ChunkStore;
 use bulkhead_cell_limits::FAILED_SPACE_POLLS_MAX;
 use bulkhead_model::{NodeId, api::cell::Member};
 use bulkhead_raft_store::PeerStatusExchange;
-use http::{Method, StatusCode};
 use parking_lot::Mutex;
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -15,11 +14,7 @@ use std::{
 };
 use tokio::time::Instant;
 
-/// The path at which older builds ask a peer whether its disk has space. Newer builds get this from the status reports
-/// that nodes exchange periodically.
-pub const DISK_SPACE_PATH: &str = "/chunks/room";
-/// The request body that asks a node for its shortfall, the number of bytes that it must free to have space again.
-/// Nodes of older builds ignore it and only report whether the disk has space.
+/// The request for a node's shortfall, the number of bytes that it must free to have space again.
 const SHORTFALL_REQUEST: [u8; 1] = [1];
 
 /// The disk space that each node last reported, and whether space is *scarce*: at least one node is full, and no
@@ -38,41 +33,35 @@ struct NodeSpaceState {
     /// The number of requests that have failed since the node's last response.
     consecutive_failed_polls: u32,
     /// The bytes that the node must free to have space again, as of the last round of polling. `None` if the node did
-    /// not report this.
+    /// not respond.
     shortfall_bytes: Option<u64>,
 }
 
-/// A node's response about its disk space.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct SpaceReport {
-    is_full: bool,
-    shortfall_bytes: Option<u64>,
+/// Encodes a node's response: a byte that is 0 if its disk is full, and the shortfall as a big-endian `u64`.
+fn encode_shortfall(shortfall_bytes: u64) -> Vec<u8> {
+    [&[u8::from(shortfall_bytes == 0)], shortfall_bytes.to_be_bytes().as_slice()].concat()
 }
 
-impl SpaceReport {
-    /// Decodes a response. Its first byte is 0 if the disk is full, and may be followed by the shortfall in bytes as a
-    /// big-endian `u64`.
-    fn decode(response: &[u8]) -> Self {
-        let Some((0, shortfall)) = response.split_first() else {
-            return Self { is_full: false, shortfall_bytes: Some(0) };
-        };
-        Self { is_full: true, shortfall_bytes: shortfall.try_into().ok().map(u64::from_be_bytes) }
-    }
+fn decode_shortfall(response: &[u8]) -> Option<u64> {
+    Some(u64::from_be_bytes(response.get(1..)?.try_into().ok()?))
 }
 
 impl DiskSpaceTracker {
-    /// Records the responses of one round of polling. `None` means that the node did not respond. The state of nodes
+    /// Records the shortfalls of one round of polling. `None` means that the node did not respond. The state of nodes
     /// that are not listed is dropped.
-    fn record_poll_results(&self, responses: &[(NodeId, Option<SpaceReport>)], is_voter: impl Fn(NodeId) -> bool) {
+    fn record_poll_results(&self, responses: &[(NodeId, Option<u64>)], is_voter: impl Fn(NodeId) -> bool) {
         let mut node_states = self.node_states.lock();
         let previous_states = std::mem::take(&mut *node_states);
         for (node, report) in responses {
             let previous_state = previous_states.get(node).copied().unwrap_or_default();
             let is_voter = is_voter(*node);
             let state = match *report {
-                Some(SpaceReport { is_full, shortfall_bytes: shortfall }) => {
-                    NodeSpaceState { is_voter, is_full, consecutive_failed_polls: 0, shortfall_bytes: shortfall }
-                }
+                Some(shortfall) => NodeSpaceState {
+                    is_voter,
+                    is_full: shortfall > 0,
+                    consecutive_failed_polls: 0,
+                    shortfall_bytes: Some(shortfall),
+                },
                 None => NodeSpaceState {
                     is_voter,
                     consecutive_failed_polls: previous_state.consecutive_failed_polls.saturating_add(1),
@@ -152,46 +141,41 @@ impl ChunkStore {
 /// Contributes this node's disk space to the status reports that nodes exchange periodically, and collects that of the
 /// other nodes.
 impl PeerStatusExchange for ChunkStore {
-    fn route(&self) -> (Method, &'static str) {
-        (Method::GET, DISK_SPACE_PATH)
+    fn name(&self) -> &'static str {
+        "/chunks/room"
     }
 
     fn build_request(&self, _nodes: usize) -> Vec<u8> {
         SHORTFALL_REQUEST.into()
     }
 
-    fn respond(&self, request: &[u8]) -> Option<Vec<u8>> {
-        let shortfall = self.local_shortfall();
-        let mut response = vec![(shortfall == 0).into()];
-        // Append the shortfall only if it was requested, because an older build treats any response of more than one
-        // byte as meaning that the disk has space.
-        if request == SHORTFALL_REQUEST {
-            response.extend(shortfall.to_be_bytes());
-        }
-        Some(response)
+    fn respond(&self, _request: &[u8]) -> Option<Vec<u8>> {
+        Some(encode_shortfall(self.local_shortfall()))
     }
 
     fn on_responses(&self, responses: Vec<(NodeId, Option<Vec<u8>>)>, _requested_at: Instant) {
         let Some(topology) = self.inner.topology.load_full() else { return };
         let responses = responses.into_iter().chain([(self.inner.node, self.respond(&SHORTFALL_REQUEST))]);
         let reports: BTreeMap<_, _> =
-            responses.map(|(node, response)| (node, response.as_deref().map(SpaceReport::decode))).collect();
+            responses.map(|(node, response)| (node, response.as_deref().and_then(decode_shortfall))).collect();
         let report_of = |member: &Member| (member.node, reports.get(&member.node).copied().flatten());
         self.inner.disk_space.record_poll_results(&topology.members().map(report_of).collect::<Vec<_>>(), |node| {
             topology.is_voter(node)
         });
-    }
-
-    fn parse_legacy_response(&self, status: StatusCode, _body: &[u8]) -> Option<Vec<u8>> {
-        // Only status 507 means that the disk is full. A node whose build is too old to have this route is assumed to
-        // have space.
-        Some(vec![(status != StatusCode::INSUFFICIENT_STORAGE).into()])
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn response_keeps_its_encoding() {
+        for (shortfall, response) in [(0, [1, 0, 0, 0, 0, 0, 0, 0, 0]), (258, [0, 0, 0, 0, 0, 0, 0, 1, 2])] {
+            assert_eq!(encode_shortfall(shortfall), response);
+            assert_eq!(decode_shortfall(&response), Some(shortfall));
+        }
+    }
 
     #[test]
     fn writes_continue_while_most_nodes_have_space() {
@@ -214,7 +198,7 @@ mod tests {
     fn learners_with_space_do_not_compensate_for_full_voters() {
         let tracker = DiskSpaceTracker::default();
         for (full_nodes, expected) in [(1..=2, true), (3..=6, false), (4..=8, true)] {
-            let report = |is_full: bool| Some(SpaceReport { is_full, shortfall_bytes: Some(is_full.into()) });
+            let report = |is_full: bool| Some(u64::from(is_full));
             let responses: Vec<_> = (1..=9).map(|node| (NodeId(node), report(full_nodes.contains(&node)))).collect();
             tracker.record_poll_results(&responses, |node| node.0 <= 3);
             assert_eq!(
@@ -228,7 +212,7 @@ mod tests {
     fn last_report_applies_until_a_node_is_unresponsive_for_too_long() {
         let tracker = DiskSpaceTracker::default();
         let is_scarce_after_round = |first, second| {
-            let report = |has_space: Option<bool>| has_space.map(|has_space| SpaceReport::decode(&[has_space.into()]));
+            let report = |has_space: Option<bool>| has_space.map(|has_space| u64::from(!has_space));
             tracker.record_poll_results(
                 &[(NodeId(1), report(first)), (NodeId(2), report(second)), (NodeId(3), report(Some(true)))],
                 |_| true,
@@ -247,19 +231,13 @@ mod tests {
 
     #[test]
     fn shortfall_is_known_only_if_a_majority_reports_it() {
-        let report_with_shortfall = |bytes: u64| Some(SpaceReport::decode(&[&[0][..], &bytes.to_be_bytes()].concat()));
-        let report_with_free_space = Some(SpaceReport::decode(&[1]));
-        let full_on_older_build = Some(SpaceReport::decode(&[0]));
-        let no_response = None;
         let tracker = DiskSpaceTracker::default();
-
         for (responses, expected) in [
-            ([report_with_shortfall(9), report_with_shortfall(1), report_with_shortfall(5)], Some(5)),
-            ([report_with_shortfall(9), no_response, no_response], None),
-            ([report_with_shortfall(9), report_with_free_space, report_with_shortfall(5)], Some(5)),
-            ([report_with_shortfall(9), report_with_free_space, no_response], Some(9)),
-            ([report_with_shortfall(9), report_with_free_space, report_with_free_space], None),
-            ([report_with_shortfall(9), full_on_older_build, full_on_older_build], None),
+            ([Some(9), Some(1), Some(5)], Some(5)),
+            ([Some(9), None, None], None),
+            ([Some(9), Some(0), Some(5)], Some(5)),
+            ([Some(9), Some(0), None], Some(9)),
+            ([Some(9), Some(0), Some(0)], None),
         ] {
             tracker.record_poll_results(&(1..).map(NodeId).zip(responses).collect::<Vec<_>>(), |_| true);
             assert_eq!(tracker.shortfall(), expected, "{responses:?}");

@@ -15,7 +15,7 @@ use bulkhead_model::{NodeId, Timestamp};
 use bulkhead_service::{client::full_body, env::Clock};
 use bytes::Bytes;
 use futures::future::join_all;
-use http::{Method, StatusCode};
+use http::StatusCode;
 use openraft::async_runtime::watch::WatchReceiver;
 use parking_lot::RwLock;
 use serde::{Deserialize, Serialize};
@@ -29,9 +29,8 @@ use tokio_util::sync::CancellationToken;
 /// An extra request and response that travel in the status reports. The user of a replica registers it with
 /// [`Replica::add_peer_status_exchange`](crate::Replica::add_peer_status_exchange).
 pub trait PeerStatusExchange: Send + Sync + 'static {
-    /// Returns the HTTP method and path that identify the exchange. Older builds, which do not combine the exchanges in
-    /// one report, serve it as a separate call with this method and path.
-    fn route(&self) -> (Method, &'static str);
+    /// Returns the name that identifies the exchange in a report. It must never change.
+    fn name(&self) -> &'static str;
 
     /// Returns the request that this node sends to the others in a round. `node_count` is the size of the group.
     fn build_request(&self, node_count: usize) -> Vec<u8>;
@@ -41,15 +40,9 @@ pub trait PeerStatusExchange: Send + Sync + 'static {
 
     /// Processes the responses to a request that was sent at `requested_at`. Nodes that did not respond have `None`.
     fn on_responses(&self, responses: Vec<(NodeId, Option<Vec<u8>>)>, requested_at: Instant);
-
-    /// Converts an older build's response to the separate call into the payload that a combined report would contain.
-    /// Returns `None` if the call failed.
-    fn parse_legacy_response(&self, status: StatusCode, body: &[u8]) -> Option<Vec<u8>> {
-        (status == StatusCode::OK).then(|| body.to_vec())
-    }
 }
 
-/// The encoded payload of each exchange in a report, with the path that identifies the exchange.
+/// The encoded payload of each exchange in a report, with the name that identifies the exchange.
 pub(crate) type ExchangePayloads = Vec<(String, Vec<u8>)>;
 
 /// The response to a report.
@@ -79,19 +72,12 @@ impl StatusReports {
     pub fn respond(&self, identity: NodeIdentity, requests: &ExchangePayloads) -> ReportResponse {
         let responses = requests
             .iter()
-            .filter_map(|(path, request)| Some((path.clone(), self.find_exchange(path)?.respond(request)?)));
+            .filter_map(|(name, request)| Some((name.clone(), self.find_exchange(name)?.respond(request)?)));
         ReportResponse { identity, payloads: responses.collect() }
     }
 
-    /// Returns the paths at which older builds call a single exchange with POST.
-    pub fn legacy_post_paths(&self) -> Vec<&'static str> {
-        let routes = self.exchanges.read().iter().map(|exchange| exchange.route()).collect::<Vec<_>>();
-        routes.into_iter().filter(|(method, _)| *method == Method::POST).map(|(_, path)| path).collect()
-    }
-
-    /// Returns the exchange that has this path.
-    pub fn find_exchange(&self, path: &str) -> Option<Arc<dyn PeerStatusExchange>> {
-        self.exchanges.read().iter().find(|exchange| exchange.route().1 == path).cloned()
+    fn find_exchange(&self, name: &str) -> Option<Arc<dyn PeerStatusExchange>> {
+        self.exchanges.read().iter().find(|exchange| exchange.name() == name).cloned()
     }
 }
 
@@ -166,18 +152,16 @@ impl StatusReporter {
         let requested_at = self.clock.now();
         let requests: ExchangePayloads = exchanges
             .iter()
-            .map(|exchange| (exchange.route().1.to_owned(), exchange.build_request(other_members.len() + 1)))
+            .map(|exchange| (exchange.name().to_owned(), exchange.build_request(other_members.len() + 1)))
             .collect();
         let body = wire::encode(&requests).expect("strings and bytes always encode");
-        let query_peer = async |(id, peer): &(&u64, &Peer)| (**id, self.query_peer(**id, peer, &body, &requests).await);
+        let query_peer = async |(id, peer): &(&u64, &Peer)| (**id, self.query_peer(**id, peer, &body).await);
         let responses = join_all(other_members.iter().map(query_peer)).await;
 
         for exchange in exchanges {
             let exchange_response = |(id, response): &(u64, Option<ReportResponse>)| {
-                let payload = response
-                    .iter()
-                    .flat_map(|response| &response.payloads)
-                    .find(|(path, _)| path == exchange.route().1);
+                let payload =
+                    response.iter().flat_map(|response| &response.payloads).find(|(name, _)| name == exchange.name());
                 (NodeId(*id), payload.map(|(_, payload)| payload.clone()))
             };
             exchange.on_responses(responses.iter().map(exchange_response).collect(), requested_at);
@@ -194,41 +178,12 @@ impl StatusReporter {
         other_members.len()
     }
 
-    async fn query_peer(
-        &self,
-        id: u64,
-        peer: &Peer,
-        body: &Bytes,
-        requests: &ExchangePayloads,
-    ) -> Option<ReportResponse> {
+    async fn query_peer(&self, id: u64, peer: &Peer, body: &Bytes) -> Option<ReportResponse> {
         let response = self
             .peer_rpc
             .post(id, peer, path::STATUS_REPORT, full_body(body.clone()), STATUS_REPORT_TIMEOUT)
             .await
             .ok()?;
-        match response.status() {
-            StatusCode::OK => wire::decode(response.body()).ok(),
-            StatusCode::NOT_FOUND => self.query_legacy_peer(id, peer, requests).await,
-            _ => None,
-        }
-    }
-
-    /// Queries a node whose build predates combined reports and has a separate call for each exchange. Upgrades replace
-    /// the nodes one by one, so this is needed for as long as upgrades from such a build are supported.
-    async fn query_legacy_peer(&self, id: u64, peer: &Peer, requests: &ExchangePayloads) -> Option<ReportResponse> {
-        let identity = self.peer_rpc.fetch_identity(peer.addr, STATUS_REPORT_TIMEOUT).await.ok();
-        let identity = identity.filter(|identity| (identity.node, identity.incarnation) == (id, peer.incarnation))?;
-        let query_exchange = async |(path, request): &(String, Vec<u8>)| {
-            let exchange = self.status_reports.find_exchange(path)?;
-            let response = self
-                .peer_rpc
-                .call_non_raft_endpoint(exchange.route(), peer.addr, request.clone(), STATUS_REPORT_TIMEOUT)
-                .await
-                .ok()?;
-            Some((path.clone(), exchange.parse_legacy_response(response.status(), response.body())?))
-        };
-
-        let payloads = join_all(requests.iter().map(query_exchange)).await.into_iter().flatten().collect();
-        Some(ReportResponse { identity, payloads })
+        if response.status() == StatusCode::OK { wire::decode(response.body()).ok() } else { None }
     }
 }

@@ -9,12 +9,11 @@ use super::{Quarantine, crash_log::CrashLog};
 use bulkhead_cell_limits::CRASH_REPORT_BYTES_MAX;
 use bulkhead_model::NodeId;
 use bulkhead_raft_store::PeerStatusExchange;
-use http::Method;
 use tokio::time::Instant;
 
 impl PeerStatusExchange for Quarantine {
-    fn route(&self) -> (Method, &'static str) {
-        (Method::POST, "/poison/deaths")
+    fn name(&self) -> &'static str {
+        "/poison/deaths"
     }
 
     fn build_request(&self, _node_count: usize) -> Vec<u8> {

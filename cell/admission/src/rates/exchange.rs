@@ -9,7 +9,6 @@ use super::{RateLimiter, share::PerDimension};
 use bulkhead_cell_limits::{ACCOUNTS_PER_DEMAND_REPORT_MAX, DEMAND_REPORT_BYTES_MAX};
 use bulkhead_model::{AccountId, NodeId};
 use bulkhead_raft_store::PeerStatusExchange;
-use http::Method;
 use serde::{Deserialize, Serialize};
 use std::sync::atomic::Ordering;
 use tokio::time::Instant;
@@ -42,8 +41,8 @@ pub struct RateShareExchange {
 }
 
 impl PeerStatusExchange for RateShareExchange {
-    fn route(&self) -> (Method, &'static str) {
-        (Method::POST, "/limits/demand")
+    fn name(&self) -> &'static str {
+        "/limits/demand"
     }
 
     fn build_request(&self, node_count: usize) -> Vec<u8> {

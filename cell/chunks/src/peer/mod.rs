@@ -8,7 +8,6 @@
 //! | `GET /chunks/{blob}/{index}?from=&to=` | – | the blocks that cover bytes `from` to `to`; their offset and CRCs in headers |
 //! | `POST /chunks/{blob}/{index}/verify` | – | `204` if the chunk is intact on disk |
 //! | `POST /chunks/held` | ids, 20 bytes each | a byte for each: 1 if this node has the chunk, else 0 |
-//! | `GET /chunks/room` | – | `204` if this node has free space beyond its reserve, else `507` |
 //!
 //! `blob` is 32 hex digits, and `index` is decimal. Every call carries a bearer token and its deadline, and the
 //! receiver verifies every byte. The repair job marks its calls with an I/O priority class, so

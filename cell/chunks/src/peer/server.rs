@@ -6,7 +6,6 @@
 use super::messages;
 use crate::{
     ChunkId, ChunkStore, ReplicaReadError, ReplicaWriteError,
-    disk_space::DISK_SPACE_PATH,
     io_pacer::IoClass,
     payload::{Chunk, Payload},
 };
@@ -15,7 +14,7 @@ use axum::{
     body::Body,
     extract::{Path, Query, Request, State},
     response::{IntoResponse as _, Response},
-    routing::{get, post, put},
+    routing::{post, put},
 };
 use bulkhead_cell_limits::{PEER_BODY_BYTES_MAX, REPLICA_TIMEOUT_MAX};
 use bulkhead_model::headers;
@@ -60,7 +59,6 @@ pub fn routes(store: ChunkStore, clock: Clock, tokens: Arc<[Token]>) -> Router {
         .route(listed!("/chunks/{blob}/{index}"), put(put_chunk).patch(put_chunk).get(get_chunk))
         .route(listed!("/chunks/{blob}/{index}/verify"), post(verify_chunk))
         .route(listed!(messages::CHUNK_PRESENCE_PATH), post(chunk_presence))
-        .route(listed!(DISK_SPACE_PATH), get(has_space))
         .route_layer(axum::middleware::from_fn_with_state(tokens, auth::require_token))
         .with_state(state)
 }
@@ -127,12 +125,6 @@ async fn chunk_presence(State(state): State<ChunkServerState>, body: Bytes) -> R
     let Some(ids) = messages::parse_ids(&body) else { return StatusCode::BAD_REQUEST.into_response() };
     let presence: Vec<_> = ids.iter().map(|id| state.store.local_store().has_chunk(*id)).collect();
     messages::encode_presence(&presence).into_response()
-}
-
-/// Reports whether this node has free space. Only peers that run older builds call this route. Newer builds get the
-/// information from the status reports that nodes exchange periodically.
-async fn has_space(State(state): State<ChunkServerState>) -> StatusCode {
-    if state.store.local_store().has_space() { StatusCode::NO_CONTENT } else { StatusCode::INSUFFICIENT_STORAGE }
 }
 
 /// Reads the whole body into one buffer. Fails unless it has exactly `len` bytes.

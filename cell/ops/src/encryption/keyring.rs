@@ -12,7 +12,6 @@ use bulkhead_cell_limits::encryption::UNWRAPPED_KEYS_MAX;
 use bulkhead_model::{AccountId, NodeId};
 use bulkhead_raft_store::PeerStatusExchange;
 use bulkhead_service::env::Rng;
-use http::Method;
 use parking_lot::{Mutex, RwLock};
 use std::{collections::BTreeMap, ops::Bound, sync::Arc};
 use tokio::time::Instant;
@@ -221,8 +220,8 @@ fn check_contains_required_keys(
 /// Exchanges root key preferences between the nodes. Each node responds with the name of its preferred root key, or
 /// with an empty body if it has not verified that key yet.
 impl PeerStatusExchange for Keyring {
-    fn route(&self) -> (Method, &'static str) {
-        (Method::GET, "/peer/v1/root-key")
+    fn name(&self) -> &'static str {
+        "/peer/v1/root-key"
     }
 
     fn build_request(&self, _node_count: usize) -> Vec<u8> {

@@ -134,18 +134,6 @@ impl PeerRpc {
         request.headers_mut().insert(FROM_NODE_HEADER, self.expelled_nodes.own_id.into());
         Ok(request)
     }
-
-    /// Sends a request to a peer endpoint that is not part of the Raft protocol.
-    pub async fn call_non_raft_endpoint(
-        &self,
-        (method, path): (Method, &str),
-        address: SocketAddr,
-        body: Vec<u8>,
-        timeout: Duration,
-    ) -> Result<Response<Bytes>, ClientError> {
-        let request = self.client.build_request(method, address, path, client::full_body(body))?;
-        self.client.call(request, timeout, PEER_RESPONSE_BYTES_MAX).await
-    }
 }
 
 pub(super) fn decode_response<Resp: DeserializeOwned>(response: Response<Bytes>) -> Result<Resp, CallError> {

@@ -112,7 +112,7 @@ impl IntoResponse for ErrorResponse {
 
 /// Returns the routes that peers call. If a bearer `token` is given, calls that do not present it get status 401.
 pub(crate) fn router(server: Arc<PeerServer>, token: Option<Token>) -> Router {
-    let mut routes = Router::new()
+    let routes = Router::new()
         .route(listed!(path::APPEND), post(append))
         .route(listed!(path::VOTE), post(vote))
         .route(listed!(path::PRE_VOTE), post(pre_vote))
@@ -130,13 +130,9 @@ pub(crate) fn router(server: Arc<PeerServer>, token: Option<Token>) -> Router {
         .route(listed!(path::LATENCY_PROBE), post(latency_probe))
         .route(listed!(path::STATUS_REPORT), post(status_report))
         .route_layer(middleware::from_fn_with_state(Arc::clone(&server), check_target_node))
-        .route(listed!(path::IDENTITY), post(identity));
+        .route(listed!(path::IDENTITY), post(identity))
+        .with_state(server);
 
-    for path in server.status_reports.legacy_post_paths() {
-        routes = routes.route(path, post(legacy_status_exchange));
-    }
-
-    let routes = routes.with_state(server);
     match token {
         Some(token) => routes.route_layer(middleware::from_fn_with_state(Arc::from([token]), auth::require_token)),
         None => routes,
@@ -179,15 +175,6 @@ async fn status_report(State(server): ServerState, request: Request) -> Result<B
         Ok::<_, Infallible>(server.status_reports.respond(identity, &payloads))
     })
     .await
-}
-
-/// Serves one [`PeerStatusExchange`](crate::PeerStatusExchange) on its own path, for older builds that do not combine
-/// them in one status report. See [`crate::status_reports`].
-async fn legacy_status_exchange(State(server): ServerState, request: Request) -> Result<Vec<u8>, ErrorResponse> {
-    let exchange = server.status_reports.find_exchange(request.uri().path());
-    let message = read_body(request).await?;
-    let response = exchange.and_then(|exchange| exchange.respond(&message));
-    response.ok_or_else(|| ErrorResponse(StatusCode::BAD_REQUEST, "the request is malformed".to_owned()))
 }
 
 async fn append(State(server): ServerState, request: Request) -> Result<Bytes, ErrorResponse> {

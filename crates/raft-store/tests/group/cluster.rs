@@ -1,12 +1,7 @@
 //! A test cluster of replicas in one process. Each replica has its own directory and port, and runs a small key-value
 //! state machine.
 
-use axum::{
-    Router,
-    extract::Request,
-    middleware::{Next, from_fn},
-    response::{IntoResponse as _, Response},
-};
+use axum::Router;
 use bulkhead_model::{NodeId, api::cell::Member};
 use bulkhead_raft_store::{
     ApplyOutput, Mutation, PeerStatusExchange, Replica, ReplicaConfig, ResourceLimits, StateColumnFamily, StateMachine,
@@ -15,11 +10,9 @@ use bulkhead_raft_store::{
 use bulkhead_service::{
     Env,
     auth::Token,
-    client::{Client, full_body},
     http::{ListenerOptions, ServerHandle, serve},
 };
 use bytes::Bytes;
-use http::{Method, StatusCode};
 use parking_lot::Mutex;
 use std::{
     collections::BTreeMap,
@@ -116,8 +109,8 @@ pub struct NodeIdExchange {
 }
 
 impl PeerStatusExchange for NodeIdExchange {
-    fn route(&self) -> (Method, &'static str) {
-        (Method::POST, "/number")
+    fn name(&self) -> &'static str {
+        "/number"
     }
 
     fn build_request(&self, _node_count: usize) -> Vec<u8> {
@@ -131,12 +124,6 @@ impl PeerStatusExchange for NodeIdExchange {
     fn on_responses(&self, responses: Vec<(NodeId, Option<Vec<u8>>)>, _requested_at: Instant) {
         *self.received_node_ids.lock() = responses.into_iter().filter_map(|(_, response)| response).flatten().collect();
     }
-}
-
-/// Middleware that emulates a build that predates combined status reports. It is applied to nodes that read only format
-/// 1.
-async fn emulate_build_without_reports(request: Request, next: Next) -> Response {
-    if request.uri().path() == "/raft/report" { StatusCode::NOT_FOUND.into_response() } else { next.run(request).await }
 }
 
 pub struct Node {
@@ -168,16 +155,6 @@ impl Node {
     /// Returns the ids that the other nodes reported in the last round.
     pub fn received_node_ids(&self) -> Vec<u8> {
         self.node_id_exchange.received_node_ids.lock().clone()
-    }
-
-    /// Requests the node's id in the way that a build without combined status reports does.
-    pub async fn request_node_id_via_legacy_call(&self) -> (StatusCode, Bytes) {
-        let client = Client::new(Some(&Token::new(PEER_TOKEN).expect("the token is long enough")), None);
-        let request = client
-            .build_request(Method::POST, self.member.peer_address, "/number", full_body("number"))
-            .expect("a request");
-        let response = client.call(request, TIMEOUT, 100).await.expect("a response");
-        (response.status(), response.into_body())
     }
 }
 
@@ -249,9 +226,7 @@ impl Cluster {
 
         let node_id_exchange = Arc::new(NodeIdExchange { node: member.node, received_node_ids: Mutex::default() });
         replica.add_peer_status_exchange(node_id_exchange.clone());
-        let api = replica.peer_api();
-        let api = if newest_format == 1 { api.layer(from_fn(emulate_build_without_reports)) } else { api };
-        let api = (self.wrap_peer_api)(api);
+        let api = (self.wrap_peer_api)(replica.peer_api());
         let server = Some(listen(&env, member.peer_address, api).await);
         let id = member.node.0;
         self.nodes.insert(id, Node { member, replica, node_id_exchange, dir, env, server, newest_format });

@@ -54,7 +54,7 @@ async fn newer_format_is_rejected_until_every_member_reads_it() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn status_exchange_with_older_build_falls_back_to_separate_calls() {
+async fn nodes_of_different_builds_exchange_status_reports() {
     let mut cluster = Cluster::start_three_node_group(u64::MAX).await;
     let mut stopped_node = cluster.kill(NodeId(1)).await;
     stopped_node.newest_format = NEWER_FORMAT;
@@ -65,7 +65,6 @@ async fn status_exchange_with_older_build_falls_back_to_separate_calls() {
     let has_peer_clocks =
         cluster.node(1).replica.watch_peer_clocks().wait_for(|peer_clocks| peer_clocks.len() == 2).await.is_ok();
     assert!(has_peer_clocks, "older nodes also report their clocks");
-    assert_eq!(cluster.node(1).request_node_id_via_legacy_call().await, (http::StatusCode::OK, vec![1].into()));
     cluster.stop().await;
 }
 

@@ -73,8 +73,7 @@ pub const RULES: &[Rule] = &[
         "/raft/pace", "/raft/report", "/raft/transfer-leader", "/raft/request-leases", "/raft/revoke-leases",
     ]),
     rule(&[NodePeer], &[OwnNode], Token, &[
-        "/chunks/{blob}/{index}", "/chunks/{blob}/{index}/verify", "/chunks/held", "/chunks/room", "/limits/demand",
-        "/peer/v1/root-key", "/poison/deaths", "/routes", "/summary",
+        "/chunks/{blob}/{index}", "/chunks/{blob}/{index}/verify", "/chunks/held", "/routes", "/summary",
     ]),
 
     rule(&[NodeAdmin], &[Worker, Operator], Token, &["/admin/v1/accounts/{account}/move"]),
