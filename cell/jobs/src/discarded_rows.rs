@@ -4,9 +4,7 @@
 //! that an idle cell reclaims its space too.
 
 use super::{IndexError, Job, JobProgress, execute};
-use bulkhead_cell_index::{
-    command::Command, feed, format::MOVES_MIN_FORMAT, index::IndexHandle, keys, move_state::MoveCommand,
-};
+use bulkhead_cell_index::{command::Command, feed, index::IndexHandle, keys, move_state::MoveCommand};
 use bulkhead_cell_limits::{
     COMMIT_TIMEOUT,
     moves::{ROW_CLEANUP_PAUSE, ROW_CLEANUP_POLL_INTERVAL},
@@ -41,8 +39,7 @@ impl Job for DiscardedRowCleanup {
                 || cell_state.feed_count > 0 && feed::has_fully_consumed_entries(view.reader())?
         };
 
-        let replica = self.index.replica();
-        if !has_work || !replica.is_leader() || replica.format_version() < MOVES_MIN_FORMAT {
+        if !has_work || !self.index.replica().is_leader() {
             return Ok(ROW_CLEANUP_POLL_INTERVAL);
         }
 

@@ -111,7 +111,7 @@ impl ExistingObjectEncryption {
     }
 
     fn is_enabled(&self) -> bool {
-        self.node.settings.is_on(&ENCRYPT_EXISTING_OBJECTS, None, None) && self.node.supports_encryption()
+        self.node.settings.is_on(&ENCRYPT_EXISTING_OBJECTS, None, None)
     }
 
     /// Runs one step of a pass. Returns the pause after it, or `None` when the pass has finished.

@@ -4,7 +4,6 @@
 use super::{IndexError, Job, JobContext, JobProgress, execute, read_blocking};
 use bulkhead_cell_index::{
     command::Command,
-    format::UNDO_MIN_FORMAT,
     keys,
     undo::{self, DiskShortage, UndoCommand, UndoSize},
 };
@@ -62,7 +61,7 @@ impl Job for UndoLogMaintenance {
         let cell_state = keys::meta::cell_state().get(index.local_view().reader())?.unwrap_or_default();
         self.undo_logs_size = cell_state.undo_logs.size;
         metrics::gauge!("bulkhead_cell_undo_log_bytes").set(self.undo_logs_size.bytes as f64);
-        if !index.replica().is_leader() || index.replica().format_version() < UNDO_MIN_FORMAT {
+        if !index.replica().is_leader() {
             return Ok(UNDO_POLL_INTERVAL);
         }
 

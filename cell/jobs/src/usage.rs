@@ -4,7 +4,6 @@
 use super::{IndexError, Job, JobProgress, execute};
 use bulkhead_cell_index::{
     command::{Command, CommandResponse},
-    format::METERING_MIN_FORMAT,
     index::IndexHandle,
     keys,
     metering::{Hour, MeteringCommand, VersionCountProgress},
@@ -12,9 +11,7 @@ use bulkhead_cell_index::{
 };
 use bulkhead_cell_limits::{
     COMMIT_TIMEOUT,
-    usage::{
-        FORMAT_POLL_INTERVAL, TRAFFIC_REPORT_INTERVAL, USAGE_EXPIRY_INTERVAL, USAGE_RETENTION, VERSION_COUNT_PAUSE,
-    },
+    usage::{TRAFFIC_REPORT_INTERVAL, USAGE_EXPIRY_INTERVAL, USAGE_RETENTION, VERSION_COUNT_PAUSE},
 };
 use bulkhead_model::Timestamp;
 use bulkhead_service::Env;
@@ -60,11 +57,6 @@ impl Job for UsageMetering {
     type Error = IndexError;
 
     async fn step(&mut self) -> Result<Duration, IndexError> {
-        // Keep the request counts in memory until all nodes can read the format of usage records.
-        if self.index.replica().format_version() < METERING_MIN_FORMAT {
-            return Ok(FORMAT_POLL_INTERVAL);
-        }
-
         let cell_state = keys::meta::cell_state().get(self.index.local_view().reader())?.unwrap_or_default();
         let version_count_progress = keys::meta::version_count_progress().get(self.index.local_view().reader())?;
         let mut pause = TRAFFIC_REPORT_INTERVAL;

@@ -10,7 +10,7 @@ const _: () = assert!(
     3 * PAGE_BYTES_MAX + 2 * MESSAGE_BYTES_MAX <= RAFT_ENTRY_BYTES_MAX,
     "a message must fit in a transfer page"
 );
-/// The same limit in a cell whose data format is older than 15.
+/// The same limit before data format 15. Internal queues still record it, so that replicas write the same bytes.
 pub const MESSAGE_BYTES_MAX_V14: usize = 256 << 10;
 /// A receive returns no further message once it has this many bytes. All builds in a cell must agree on the value.
 pub const RECEIVED_BYTES_MAX: usize = 256 << 10;

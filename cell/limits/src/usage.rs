@@ -10,8 +10,6 @@ pub const SCANNED_ROWS_PER_COMMAND: usize = 1_000;
 /// How often a node reports the requests that it has served. Counts that a node has not reported when it crashes are
 /// lost.
 pub const TRAFFIC_REPORT_INTERVAL: Duration = Duration::from_secs(30);
-/// How often a node checks whether all nodes can read the format of usage records.
-pub const FORMAT_POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// Buckets and accounts whose requests a node counts between two reports. Requests of further ones are not counted.
 pub const TRAFFIC_COUNTERS_MAX: usize = 16_384;
 /// The maximum number of buckets and accounts in one traffic report.

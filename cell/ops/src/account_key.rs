@@ -8,7 +8,6 @@ use super::{
 use bulkhead_cell_index::{
     command::{Command, Rejection},
     encryption::{AccountKey, AccountKeyCommand, AccountKeyId, NamedKeyId},
-    format::ENCRYPTION_MIN_FORMAT,
     index::RequestMetadata,
     view::IndexView,
 };
@@ -18,11 +17,6 @@ use futures::future::BoxFuture;
 use std::sync::Arc;
 
 impl NodeContext {
-    /// Whether all nodes of the cell can read encrypted objects, as far as this node knows.
-    pub fn supports_encryption(&self) -> bool {
-        self.index.replica().format_version() >= ENCRYPTION_MIN_FORMAT
-    }
-
     /// Returns the region in the ARNs of an account's KMS keys. It is the region of the account's first cell and never
     /// changes, so a possibly stale local view is sufficient.
     pub fn arn_region(&self, account: AccountId) -> Arc<str> {

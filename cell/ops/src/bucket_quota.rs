@@ -3,9 +3,7 @@
 //! Only the bucket's account has access, and its users need the permission in an identity policy. The bucket's policy
 //! is ignored, because a user with `s3:*` can change that policy.
 
-use super::{
-    Caller, NodeContext, OpError, authorise::authorise_in_account, context::unexpected_response_error, upgrade,
-};
+use super::{Caller, NodeContext, OpError, authorise::authorise_in_account, context::unexpected_response_error};
 use bulkhead_cell_index::{
     command::{BucketChange, Command, CommandResponse, Rejection},
     keys,
@@ -28,7 +26,7 @@ pub async fn get(node: &NodeContext, caller: &Caller, bucket_name: &str) -> Resu
 /// Replaces the bucket's quota. [`BucketQuota::NONE`] removes it.
 ///
 /// # Errors
-/// Fails with `NoSuchBucket`, [`OpError::AccessDenied`] or [`OpError::UpgradeRequired`].
+/// Fails with `NoSuchBucket` or [`OpError::AccessDenied`].
 pub async fn set(node: &NodeContext, caller: &Caller, bucket_name: &str, quota: BucketQuota) -> Result<(), OpError> {
     let bucket = {
         let view = node.linearizable_view(caller).await?;
@@ -36,8 +34,6 @@ pub async fn set(node: &NodeContext, caller: &Caller, bucket_name: &str, quota: 
     };
 
     let change = BucketChange::Quota(quota);
-    upgrade::require_data_format(node, caller, change.required_format(), "A bucket quota").await?;
-
     match node.execute(caller, caller.request_id, Command::ChangeBucket { bucket, change }, caller.deadline).await? {
         CommandResponse::Ok => Ok(()),
         other => Err(unexpected_response_error(&other)),

@@ -2,12 +2,9 @@
 
 use super::{
     Caller, NodeContext, OpError, access_logging, bucket, context::unexpected_response_error, notifications,
-    replication, upgrade,
+    replication,
 };
-use bulkhead_cell_index::{
-    command::{BucketChange, Command, CommandResponse},
-    format::V14,
-};
+use bulkhead_cell_index::command::{BucketChange, Command, CommandResponse};
 use bulkhead_s3::Call;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -31,14 +28,6 @@ pub async fn run(node: &NodeContext, caller: &Caller, request: Request) -> Resul
     }
     if !replication::should_apply_bucket_change(node, caller, &bucket, &change).await? {
         return Ok(());
-    }
-
-    if matches!(change, BucketChange::Encryption { .. }) {
-        upgrade::require_data_format(node, caller, change.required_format(), "Server-side encryption").await?;
-    } else if matches!(change, BucketChange::Deduplication { .. }) {
-        upgrade::require_data_format(node, caller, change.required_format(), "Deduplication").await?;
-    } else if change.required_format() >= V14 {
-        upgrade::require_data_format(node, caller, change.required_format(), "This bucket configuration").await?;
     }
 
     if let BucketChange::Notifications { rules, sends_test_event } = &mut change {

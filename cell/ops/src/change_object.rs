@@ -1,10 +1,9 @@
 //! Changes the tags, locks or ACL of an object's version: PutObjectTagging, PutObjectRetention, PutObjectLegalHold and
 //! PutObjectAcl. RestoreObject is also handled here, so that it produces its event notifications.
 
-use super::{Caller, NodeContext, OpError, bucket, context::unexpected_response_error, retention, upgrade};
+use super::{Caller, NodeContext, OpError, bucket, context::unexpected_response_error, retention};
 use bulkhead_cell_index::{
     command::{Command, CommandResponse, ObjectChange},
-    format::V14,
     version::ClientVersionId,
     version_lookup::StoredVersion,
 };
@@ -44,7 +43,6 @@ pub async fn run(node: &NodeContext, caller: &Caller, request: Request) -> Resul
         target.check_acl(node, caller, grants).await?;
     }
     if change == ObjectChange::RestoreObject {
-        upgrade::require_data_format(node, caller, V14, "RestoreObject").await?;
         let stored_version = node.linearizable_view(caller).await?.version(&target.bucket, &key, version)?;
         if stored_version
             .and_then(StoredVersion::into_object)

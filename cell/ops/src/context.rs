@@ -14,7 +14,6 @@ use bulkhead_cell_index::{
     cell_key::CellKey,
     command::{Command, CommandResponse, Rejection},
     day_length::DayLengthSource,
-    format::{MOVES_MIN_FORMAT, V14, V15},
     index::{IndexHandle, RequestMetadata},
     keys::mixed_records,
     move_state::UNSERVED_EPOCH,
@@ -179,24 +178,13 @@ impl NodeContext {
         Self { legacy_initiator_tagger: InitiatorTagger::new(&cell_key.original_bytes()), cell_key, ..self }
     }
 
-    /// Returns whether all nodes of the cell support account moves, and therefore per-account secrets, as far as this
-    /// node knows.
-    pub(super) fn supports_account_moves(&self) -> bool {
-        self.index.replica().format_version() >= MOVES_MIN_FORMAT
-    }
-
     /// Returns a new id for a multipart upload that `caller` initiates in a bucket of `owner`.
     pub(super) fn new_upload_id(
         &self,
         owner: AccountId,
         caller: &bulkhead_policy::Caller,
     ) -> Result<UploadId, OpError> {
-        let initiator_tagger = if self.supports_account_moves() {
-            &self.initiator_tagger_for(owner)?
-        } else {
-            &self.legacy_initiator_tagger
-        };
-        Ok(initiator_tagger.add_tag(self.index.generate_upload_id(), caller))
+        Ok(self.initiator_tagger_for(owner)?.add_tag(self.index.generate_upload_id(), caller))
     }
 
     /// Whether `caller` initiated an upload in a bucket of `owner`.
@@ -245,21 +233,11 @@ impl NodeContext {
         let request_metadata =
             RequestMetadata { request_id: Some(request_id), routed_account_and_epoch: caller.routed_account_and_epoch };
         let command = super::bucket_import::wrap_command(caller, command);
-        if command.has_foreign_version_id() {
-            match super::upgrade::require_data_format(self, caller, V15, "An imported version id").await {
-                Err(OpError::UpgradeRequired(_)) => {
-                    let reason = "Invalid version id specified";
-                    return Err(OpError::InvalidArgument { name: "versionId", value: String::new(), reason });
-                }
-                result => result?,
-            }
-        }
 
         // Attach the details of the request for event notifications even if the bucket seems to have no notification
         // rules, since the node's local view of the rules may be stale.
-        let needs_request_details = command.can_produce_events() && self.index.replica().format_version() >= V14;
         let request_details =
-            if needs_request_details { super::notifications::request_details_for_events(caller) } else { None };
+            if command.can_produce_events() { super::notifications::request_details_for_events(caller) } else { None };
         let rejection = match self
             .index
             .execute_with_request_details(request_metadata, request_details, command, deadline)

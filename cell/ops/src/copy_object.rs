@@ -10,11 +10,10 @@ use super::{
     read::{self, LifecycleExpiry},
     retention,
     staged_data::{CopySource, ObjectWriter},
-    upgrade, validate,
+    validate,
 };
 use bulkhead_cell_index::{
     command::{Command, CommandResponse, Rejection, WriteCondition},
-    format::V15,
     record::{Bucket, Checksum, ChecksumAlgorithm, ContentHeaders, Etag},
     restrictions::{RestrictionCommand, may_have_unsent_writes, must_record_object_copy},
     version::{ClientVersionId, Tags, VersionAttributes, VersionId, Versioning},
@@ -109,7 +108,6 @@ pub async fn run(node: &NodeContext, caller: &Caller, request: Request) -> Resul
 
     validate::check_key(&key)?;
     validate::check_headers(&headers)?;
-    upgrade::require_storage_class_support(node, caller, headers.storage_class()).await?;
 
     let is_self_copy = source.bucket == bucket && source.key == key;
     let changes_object = directive == MetadataDirective::Replace
@@ -181,7 +179,7 @@ pub async fn run(node: &NodeContext, caller: &Caller, request: Request) -> Resul
         node,
         caller,
         target: &target,
-        data_key: selected_key.key.as_ref(),
+        data_key: Some(&selected_key.key),
         part_number_and_used_manifest_bytes: None,
     };
     let staged_data = object_writer.copy(view, copy_source, 0..len, algorithm).await?;
@@ -228,7 +226,7 @@ async fn record_tag_replacement(
     target: &bucket::WriteTarget,
 ) -> Result<(), OpError> {
     let owner = target.bucket.owner;
-    if node.index.replica().format_version() >= V15 && may_have_unsent_writes(view.reader(), owner)? {
+    if may_have_unsent_writes(view.reader(), owner)? {
         let command = RestrictionCommand::RecordRetagging { bucket: target.resource().bucket.into() };
         node.execute(caller, caller.nth_request_id(1), Command::Restriction(owner, command), caller.deadline).await?;
     }

@@ -5,7 +5,7 @@ use super::{
     context::unexpected_response_error,
     data_keys::{self, RequestedEncryption, ResponseEncryption},
     read::LifecycleExpiry,
-    retention, upgrade, validate,
+    retention, validate,
 };
 use bulkhead_cell_index::{
     command::{Command, CommandResponse},
@@ -52,7 +52,6 @@ pub async fn run(node: &NodeContext, caller: &Caller, request: Request) -> Resul
     } = request;
     validate::check_key(&key)?;
     validate::check_headers(&headers)?;
-    upgrade::require_storage_class_support(node, caller, headers.storage_class()).await?;
 
     let checksum = resolve_checksum_type(algorithm, kind)?;
     let target = bucket::authorise_write(node, caller, Call::CreateMultipartUpload, (&bucket, &key)).await?;
@@ -60,9 +59,8 @@ pub async fn run(node: &NodeContext, caller: &Caller, request: Request) -> Resul
     retention::check_date_in_future(node, caller, attributes.retention).await?;
 
     let selected_key = data_keys::select_key_for_write(node, caller, &target, &requested_encryption, true).await?;
-    let encryption = selected_key
-        .key
-        .map(|key| Encryption { request_headers: requested_encryption.upload_encryption_headers(), ..key.encryption });
+    let request_headers = requested_encryption.upload_encryption_headers();
+    let encryption = Some(Encryption { request_headers, ..selected_key.key.encryption });
     let upload_id = node.new_upload_id(target.bucket.owner, &caller.requester.identity)?;
     let build_command = |bucket| {
         let key = key.clone();

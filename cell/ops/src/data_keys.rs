@@ -163,8 +163,7 @@ impl ObjectLocation<'_> {
 
 /// The encryption key that was selected for a new object.
 pub(super) struct SelectedKey {
-    /// `None` until all nodes of the cell can read encrypted objects.
-    pub key: Option<DataKey>,
+    pub key: DataKey,
     /// Whether SSE-S3 was selected because a possibly stale view showed no default KMS key for the bucket. The index
     /// must then confirm at commit time that the bucket still has none.
     pub assumes_no_default_kms_key: bool,
@@ -177,8 +176,7 @@ pub(super) struct SelectedKey {
 /// should set `must_reload_default_encryption` to read the bucket's current settings instead.
 ///
 /// # Errors
-/// Fails with [`OpError::UpgradeRequired`], [`OpError::Kms`], [`OpError::AccessDenied`] or
-/// [`OpError::AccountKeyUnavailable`].
+/// Fails with [`OpError::Kms`], [`OpError::AccessDenied`] or [`OpError::AccountKeyUnavailable`].
 pub(super) async fn select_key_for_write(
     node: &NodeContext,
     caller: &Caller,
@@ -194,24 +192,12 @@ pub(super) async fn select_key_for_write(
         Some(EncryptionMethod::SseKms { .. } | EncryptionMethod::SseC(_)) => false,
     };
 
-    if uses_sse_s3 && node.supports_encryption() {
+    if uses_sse_s3 {
         let key = DataKey::from_account_key(node.get_or_create_account_key(caller, target.bucket.owner).await?);
-        return Ok(SelectedKey {
-            key: Some(key),
-            assumes_no_default_kms_key: requested.method.is_none() && !is_access_log,
-        });
+        return Ok(SelectedKey { key, assumes_no_default_kms_key: requested.method.is_none() && !is_access_log });
     }
 
-    // Obtain a linearizable view before checking again, so that a lagging node catches up and sees whether the cell has
-    // enabled encryption.
     let view = node.linearizable_view(caller).await?;
-    if !node.supports_encryption() {
-        return match requested.method {
-            Some(_) => Err(OpError::UpgradeRequired("Server-side encryption")),
-            None => Ok(SelectedKey { key: None, assumes_no_default_kms_key: false }),
-        };
-    }
-
     let bucket_encryption = target.find_bucket_and_authorise(&view, caller)?.encryption;
     let account_key = node.get_or_create_account_key(caller, target.bucket.owner).await?;
     let key = match effective_method(requested, &bucket_encryption) {
@@ -234,7 +220,7 @@ pub(super) async fn select_key_for_write(
         }
     };
 
-    Ok(SelectedKey { key: Some(key), assumes_no_default_kms_key: false })
+    Ok(SelectedKey { key, assumes_no_default_kms_key: false })
 }
 
 /// Returns an SSE-KMS data key that uses the newest version of the named key.

@@ -9,10 +9,8 @@ use super::{
 };
 use bulkhead_cell_index::{
     command::{Command, CommandResponse, DeleteObject, DeleteResult, Rejection},
-    format::VERSIONING_MIN_FORMAT,
     record::Bucket,
     restrictions::{ConfigItemKind, is_bucket_config_paused},
-    version::ClientVersionId,
     view::IndexView,
 };
 use bulkhead_cell_limits::{DELETE_COMMAND_KEYS_MAX, DELETE_KEYS_MAX};
@@ -122,18 +120,9 @@ async fn delete_in_batches(
     objects: &[DeleteObject],
     bypass_governance: bool,
 ) -> Result<Vec<Result<DeleteResult, OpError>>, OpError> {
-    // Before the cell's data format reaches version 4, no bucket has versioning. A deletion of the `null` version is
-    // then sent without a version, so that nodes of older builds can decode the command.
-    let predates_versioning = node.index.replica().format_version() < VERSIONING_MIN_FORMAT;
-    let strip_unsupported_null_version = |mut object: DeleteObject| {
-        object.version = object.version.filter(|version| !predates_versioning || *version != ClientVersionId::Null);
-        object
-    };
-
     let mut outcomes = Vec::with_capacity(objects.len());
     for (batch_index, batch) in objects.chunks(DELETE_COMMAND_KEYS_MAX).enumerate() {
-        let objects: Vec<_> = batch.iter().cloned().map(strip_unsupported_null_version).collect();
-        let build_command = |bucket| Command::DeleteObjects { bucket, objects: objects.clone(), bypass_governance };
+        let build_command = |bucket| Command::DeleteObjects { bucket, objects: batch.to_vec(), bypass_governance };
         match target.execute(node, caller, caller.nth_request_id(batch_index), caller.deadline, build_command).await {
             Ok(CommandResponse::ObjectsDeleted(delete_results)) => {
                 let delete_results = delete_results.into_iter().map(|result| result.map(|()| DeleteResult::default()));

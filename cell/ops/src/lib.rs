@@ -89,7 +89,7 @@ mod raw_space;
 mod retention;
 pub mod sns;
 mod staged_data;
-mod upgrade;
+pub mod upgrade;
 
 pub use caller::{AuthorizationContext, Caller};
 pub use context::NodeContext;

@@ -1,5 +1,4 @@
-//! Caches recently parsed policies by their text, so that requests do not have to parse them again. Also checks that
-//! all nodes of the cell can parse a new policy.
+//! Caches recently parsed policies by their text, so that requests do not have to parse them again.
 
 use super::OpError;
 use bulkhead_cell_limits::PARSED_POLICY_BYTES_MAX;
@@ -11,36 +10,6 @@ use std::{collections::HashMap, sync::Arc};
 /// A cache of policies. Cheap to clone.
 #[derive(Debug, Clone, Default)]
 pub struct PolicyCache(Arc<Mutex<CacheState>>);
-
-/// Rejects a policy that uses features newer than `data_format`, the cell's data format version. Some nodes might be
-/// unable to parse such a policy, and would reject every caller that it applies to.
-///
-/// # Errors
-/// Fails with [`OpError::UpgradeRequired`].
-pub fn check_supported_by_data_format(policy: &Policy, data_format: u8) -> Result<(), OpError> {
-    if policy.uses_kms() && data_format < bulkhead_cell_index::format::ENCRYPTION_MIN_FORMAT {
-        return Err(OpError::UpgradeRequired("A policy that refers to KMS"));
-    }
-    if policy.uses_replication() && data_format < bulkhead_cell_index::format::REPLICATION_MIN_FORMAT {
-        return Err(OpError::UpgradeRequired("A policy that refers to replication"));
-    }
-    if policy.needs_index_format_16() && data_format < bulkhead_cell_index::format::V16 {
-        return Err(OpError::UpgradeRequired("A policy with admin:ReadUndoLog"));
-    }
-    if policy.needs_index_format_15() && data_format < bulkhead_cell_index::format::V15 {
-        return Err(OpError::UpgradeRequired("A policy with sts:RevokeSession or an admin: action"));
-    }
-    if policy.needs_index_format_14() && data_format < bulkhead_cell_index::format::V14 {
-        return Err(OpError::UpgradeRequired("A policy that refers to SQS, SNS or an action that AWS does not have"));
-    }
-    if let Some(key) = policy
-        .condition_keys()
-        .find(|key| key.needs_index_format_14() && data_format < bulkhead_cell_index::format::V14)
-    {
-        return Err(OpError::UpgradeRequired(key.name()));
-    }
-    Ok(())
-}
 
 #[derive(Debug, Default)]
 struct CacheState {
@@ -112,21 +81,6 @@ impl CacheState {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn deduplication_actions_require_upgrade() {
-        for (action, is_readable_before_v14) in
-            [("s3:PutBucketDeduplication", false), ("s3:*Dedup*", false), ("s3:PutBucket*", true)]
-        {
-            let text = format!(r#"{{"Statement":{{"Effect":"Allow","Action":"{action}","Resource":"*"}}}}"#);
-            let policy = Policy::for_identity(&text).expect("valid");
-            assert_eq!(
-                [13, 14].map(|format| check_supported_by_data_format(&policy, format).is_ok()),
-                [is_readable_before_v14, true],
-                "{action}"
-            );
-        }
-    }
 
     #[test]
     fn policy_is_parsed_once_and_cache_is_bounded() {

@@ -9,7 +9,6 @@ use super::{
     read::LifecycleExpiry,
     retention,
     staged_data::{ObjectWriter, SharedData, StagedData},
-    upgrade,
     upload_body::VerifiedBody,
     validate,
 };
@@ -62,7 +61,6 @@ pub async fn run(node: &NodeContext, caller: &Caller, request: Request) -> Resul
     let Request { bucket, key, headers, condition, attributes, encryption, body } = request;
     validate::check_key(&key)?;
     validate::check_headers(&headers)?;
-    upgrade::require_storage_class_support(node, caller, headers.storage_class()).await?;
 
     let target = bucket::authorise_write(node, caller, Call::PutObject, (&bucket, &key)).await?;
     target.authorise_version_attributes(node, caller, &attributes).await?;
@@ -78,7 +76,7 @@ pub async fn run(node: &NodeContext, caller: &Caller, request: Request) -> Resul
         node,
         caller,
         target: &target,
-        data_key: selected_key.key.as_ref(),
+        data_key: Some(&selected_key.key),
         part_number_and_used_manifest_bytes: None,
     }
     .store(body)
@@ -105,7 +103,7 @@ pub(super) async fn commit_object(
     staged_data: StagedData,
     new_object: NewObject,
 ) -> Result<Response, OpError> {
-    let encryption = new_object.selected_key.key.as_ref().map(|key| &key.encryption);
+    let encryption = Some(&new_object.selected_key.key.encryption);
     let VerifiedBody { len, etag, checksum, .. } = staged_data.body.clone();
     let build_command = |StagedData { body, layout, shared_data, .. }: &StagedData, bucket| {
         let put = command::PutObject {
@@ -135,7 +133,7 @@ pub(super) async fn commit_object(
         node,
         caller,
         target,
-        data_key: new_object.selected_key.key.as_ref(),
+        data_key: Some(&new_object.selected_key.key),
         part_number_and_used_manifest_bytes: None,
     };
     match writer.commit(staged_data, build_command).await?.split_version() {

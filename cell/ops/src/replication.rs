@@ -18,7 +18,6 @@ use super::{
 use bulkhead_cell_index::{
     command::{BucketChange, Rejection},
     encryption::EncryptionKeyKind,
-    format::REPLICATION_MIN_FORMAT,
     identity::IdentityKind,
     keys,
     record::{Bucket, Object},
@@ -65,10 +64,6 @@ pub(super) async fn should_apply_bucket_change(
             (_, true) => Err(OpError::InvalidRequest("Versioning cannot be suspended while the bucket is replicated.")),
         };
     };
-
-    if node.index.replica().format_version() < REPLICATION_MIN_FORMAT {
-        return Err(OpError::UpgradeRequired("Replication"));
-    }
 
     if bucket.mode.versioning != Versioning::Enabled {
         return Err(OpError::InvalidRequest(

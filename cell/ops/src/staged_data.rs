@@ -18,7 +18,6 @@ use super::{
 use bulkhead_cell_index::{
     command::{Command, CommandResponse, Rejection},
     encryption::EncryptionKeyKind,
-    format::V14,
     manifest::{AssembledLayout, Manifest, OriginBlobIds, Run},
     record::{Bucket, BucketId, ChecksumAlgorithm, Layout, Object},
     sharing::BlobReferences,
@@ -236,11 +235,7 @@ impl ObjectWriter<'_> {
     ) -> Result<Option<(Layout, SharedData)>, OpError> {
         let CopySource { bucket, object, data_key: key } = copy_source;
         let Some((source_key, destination_key)) = key.as_ref().zip(self.data_key) else { return Ok(None) };
-        let format_supports_sharing = self.node.index.replica().format_version() >= V14;
-        if !format_supports_sharing
-            || range.is_empty()
-            || bucket.owner != self.target.bucket.owner
-            || !source_key.has_same_secret(destination_key)
+        if range.is_empty() || bucket.owner != self.target.bucket.owner || !source_key.has_same_secret(destination_key)
         {
             return Ok(None);
         }

@@ -142,7 +142,6 @@ codes! {
         period.";
     RequestTimeTooSkewed 403 "The difference between the request time and the current time is too large.";
     SerializationException 400 "The request is not valid JSON.";
-    ServerSideEncryptionConfigurationNotFoundError 404 "The server side encryption configuration was not found";
     ServiceUnavailable 503 "Service is unable to handle request.";
     SignatureDoesNotMatch 403 "The request signature we calculated does not match the signature you provided. Check \
         your key and signing method.";

@@ -5,39 +5,27 @@ use crate::{
     pattern::{Pattern, PatternSyntax},
 };
 use bulkhead_s3::{
-    Call, ResourceKind,
-    actions::{ACTIONS as IDENTITY_ACTIONS, STS_EXTENSIONS},
-    kms::ACTIONS as KMS_ACTIONS,
-    messaging::MessagingService,
+    Call, ResourceKind, actions::ACTIONS as IDENTITY_ACTIONS, kms::ACTIONS as KMS_ACTIONS, messaging::MessagingService,
 };
 use std::{collections::BTreeMap, sync::LazyLock};
 
-/// S3 actions that have no API call of their own: calls made with a version id, and permissions that a request header
-/// requires.
-const ACTIONS_WITHOUT_CALL: [&str; 11] = [
+/// S3 actions that have no API call of their own: calls made with a version id, permissions that a request header
+/// requires, and those of bucket replication.
+const ACTIONS_WITHOUT_CALL: [&str; 14] = [
     "s3:BypassGovernanceRetention",
     "s3:DeleteObjectVersion",
     "s3:DeleteObjectVersionTagging",
     "s3:GetObjectVersion",
     "s3:GetObjectVersionAcl",
     "s3:GetObjectVersionAttributes",
+    "s3:GetObjectVersionForReplication",
     "s3:GetObjectVersionTagging",
     "s3:ObjectOwnerOverrideToBucketOwner",
     "s3:PutObjectVersionAcl",
     "s3:PutObjectVersionTagging",
+    "s3:ReplicateDelete",
     "s3:ReplicateObject",
-];
-
-/// The actions that only bucket replication uses. Builds without replication do not know them.
-const REPLICATION_ACTIONS: [&str; 3] = ["s3:GetObjectVersionForReplication", "s3:ReplicateDelete", "s3:ReplicateTags"];
-
-/// Bulkhead's own calls, whose actions do not exist in S3.
-const S3_EXTENSION_CALLS: [Call; 5] = [
-    Call::ListenBucketNotification,
-    Call::GetPieceFilter,
-    Call::GetBucketDeduplication,
-    Call::PutBucketDeduplication,
-    Call::GetAccountUsage,
+    "s3:ReplicateTags",
 ];
 
 /// The actions that `s3:*` does not cover, and that only a policy of a user, group or role can allow. They have the
@@ -92,9 +80,7 @@ static ACTIONS: LazyLock<Vec<(&'static str, ActionTarget)>> = LazyLock::new(|| {
         }
     }
 
-    targets.extend(
-        ACTIONS_WITHOUT_CALL.into_iter().chain(REPLICATION_ACTIONS).map(|action| (action, ActionTarget::Object)),
-    );
+    targets.extend(ACTIONS_WITHOUT_CALL.map(|action| (action, ActionTarget::Object)));
     targets.extend(ADMIN_ACTIONS.map(|action| (action, ActionTarget::Account)));
     targets.extend(IDENTITY_ACTIONS.iter().map(|action| (action.permission, ActionTarget::Identity)));
     targets.extend(KMS_ACTIONS.iter().map(|action| (action.permission, ActionTarget::KmsKey)));
@@ -127,17 +113,6 @@ pub fn matching_actions(name: &str, candidates: impl Iterator<Item = &'static st
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ActionSet {
     contains_action_at_index: Vec<bool>,
-    /// Whether one of the parsed patterns matches only KMS actions. This and the following flags detect policies that
-    /// older builds would reject.
-    pub uses_kms: bool,
-    /// Whether one of the parsed patterns matches only [`REPLICATION_ACTIONS`].
-    pub uses_replication: bool,
-    /// Whether one of the parsed patterns matches only actions that require format 14 of a cell's index: those of
-    /// queues and topics, and Bulkhead's extensions to S3 and STS.
-    pub needs_index_format_14: bool,
-    /// Whether one of the parsed patterns matches only `sts:RevokeSession` or [`ADMIN_ACTIONS`], which require format
-    /// 15 of a cell's index.
-    pub needs_index_format_15: bool,
     /// Whether [`READ_UNDO_LOG`] is one of the parsed names.
     pub names_undo_log: bool,
     /// Whether [`READ_UNDO_LOG`] is in the set, either by name or through a wildcard or an inversion.
@@ -152,10 +127,6 @@ impl ActionSet {
     /// Fails if a name matches no action, and reports the first such name.
     pub fn parse(names: &[String]) -> Result<Self, String> {
         let mut is_member_by_index = vec![false; ACTIONS.len()];
-        let mut uses_kms = false;
-        let mut uses_replication = false;
-        let mut needs_index_format_14 = false;
-        let mut needs_index_format_15 = false;
         let mut names_undo_log = false;
         let mut matches_undo_log = false;
 
@@ -169,44 +140,19 @@ impl ActionSet {
             }
 
             let mut matched = false;
-            let mut is_only_kms = true;
-            let mut is_only_replication = true;
-            let mut is_only_format_14 = true;
-            let mut is_only_format_15 = true;
-
-            for (is_member, (action, target)) in is_member_by_index.iter_mut().zip(ACTIONS.iter()) {
+            for (is_member, (action, _)) in is_member_by_index.iter_mut().zip(ACTIONS.iter()) {
                 if pattern.matches(&action.to_ascii_lowercase(), &NoConditionValues) == Some(true) {
                     *is_member = true;
                     matched = true;
-                    is_only_format_15 &= *action == "sts:RevokeSession" || ADMIN_ACTIONS.contains(action);
-                    is_only_kms &= *target == ActionTarget::KmsKey;
-                    is_only_replication &= REPLICATION_ACTIONS.contains(action);
-                    is_only_format_14 &= matches!(target, ActionTarget::Messaging(_))
-                        || STS_EXTENSIONS.contains(action)
-                        || S3_EXTENSION_CALLS.iter().any(|call| call.permission() == *action);
                 }
             }
 
             if !matched {
                 return Err(format!("unknown action {name}"));
             }
-
-            uses_kms |= is_only_kms;
-            uses_replication |= is_only_replication;
-            needs_index_format_14 |= is_only_format_14;
-            needs_index_format_15 |= is_only_format_15;
         }
 
-        Ok(Self {
-            contains_action_at_index: is_member_by_index,
-            uses_kms,
-            uses_replication,
-            needs_index_format_14,
-            needs_index_format_15,
-            names_undo_log,
-            matches_undo_log,
-            is_inverted: false,
-        })
+        Ok(Self { contains_action_at_index: is_member_by_index, names_undo_log, matches_undo_log, is_inverted: false })
     }
 
     /// Returns the set of all actions that are not in this set.
@@ -271,22 +217,12 @@ mod tests {
     }
 
     #[test]
-    fn sts_extension_actions_need_index_format_14() {
-        let needs_index_format_14 = |name| parse_actions(&[name]).expect("known").needs_index_format_14;
-        assert!(STS_EXTENSIONS.into_iter().all(needs_index_format_14));
-        assert!(!needs_index_format_14("sts:Get*"));
-    }
-
-    #[test]
-    fn quota_actions_are_not_s3_actions_and_need_index_format_15() {
+    fn quota_actions_are_not_s3_actions() {
         let admin_actions = parse_actions(&["admin:*"]).expect("known");
         let s3_actions = parse_actions(&["s3:*"]).expect("known");
         for call in [Call::GetBucketQuota, Call::PutBucketQuota] {
             assert!(admin_actions.contains(call.permission()) && !s3_actions.contains(call.permission()));
         }
-
-        assert!(admin_actions.needs_index_format_15);
-        assert!(!parse_actions(&["*"]).expect("all").needs_index_format_15);
     }
 
     #[test]

@@ -44,12 +44,11 @@ impl TagOwner {
 }
 
 macro_rules! keys {
-    ($($(#[$doc:meta])* $key:ident: $name:literal, $kind:ident;)+ @format_14 $($format_14_key:ident: $format_14_name:literal, $format_14_kind:ident;)+) => {
+    ($($(#[$doc:meta])* $key:ident: $name:literal, $kind:ident;)+) => {
         /// A condition key.
         #[derive(Debug, Clone, PartialEq, Eq, Hash)]
         pub enum Key {
             $($(#[$doc])* $key,)+
-            $($format_14_key,)+
             /// The tag with this key, which is in lower case.
             Tag(TagOwner, String),
             /// The object's existing tag with this key.
@@ -65,15 +64,7 @@ macro_rules! keys {
         }
 
         /// The condition keys that have fixed names, with their names and value types.
-        static KEYS: &[(&str, Key, ValueType)] = &[$(($name, Key::$key, ValueType::$kind),)+ $(($format_14_name, Key::$format_14_key, ValueType::$format_14_kind)),+];
-
-        impl Key {
-            /// Whether the key requires format 14 of a cell's index, which added the [`Key::Tag`] keys and those listed
-            /// after `@format_14`. Older builds cannot read a policy that uses such a key.
-            pub fn needs_index_format_14(&self) -> bool {
-                matches!(self, Self::Tag(..) $(| Self::$format_14_key)+)
-            }
-        }
+        static KEYS: &[(&str, Key, ValueType)] = &[$(($name, Key::$key, ValueType::$kind),)+];
     };
 }
 
@@ -132,8 +123,6 @@ keys! {
     /// Never present in a request, because KMS grants are not supported. It is accepted because key policies generated
     /// by the AWS console use it.
     GrantIsForAwsResource: "kms:GrantIsForAWSResource", Bool;
-
-    @format_14
     PrincipalIsAwsService: "aws:PrincipalIsAWSService", Bool;
     PrincipalServiceName: "aws:PrincipalServiceName", Text;
     PrincipalServiceNamesList: "aws:PrincipalServiceNamesList", TextList;
@@ -253,11 +242,6 @@ impl Key {
             Self::Claim { .. } => CLAIM_KEY_TEMPLATE,
             fixed_key => KEYS.iter().find(|(_, key, _)| key == fixed_key).map_or("", |(name, ..)| name),
         }
-    }
-
-    /// Whether the key has a value only in requests that use a KMS key.
-    pub fn is_kms(&self) -> bool {
-        self.name().starts_with("kms:")
     }
 
     /// The names of all keys, for messages.

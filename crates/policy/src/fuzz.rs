@@ -49,7 +49,7 @@ fn fuzz_policy(input: &[u8]) {
         [MessagingService::Sqs, MessagingService::Sns].map(|service| Policy::for_messaging(document, service));
     for policy in parsed.iter().chain(&messaging_policies).flatten() {
         assert_eq!(policy.document(), document);
-        let _ = (policy.is_public(), policy.needs_object_tags(), policy.uses_kms());
+        let _ = (policy.is_public(), policy.needs_object_tags());
     }
 
     let [identity_policy, bucket_policy, trust_policy, key_policy] =

@@ -209,41 +209,16 @@ impl Policy {
         })
     }
 
-    /// Whether the policy refers to the bucket replication service, or to an action that only replication uses.
+    /// Whether the policy refers to the bucket replication service.
     pub fn uses_replication(&self) -> bool {
-        self.statements.iter().any(|statement| {
-            statement.actions.uses_replication
-                || statement.principals.iter().any(|list| list.items.contains(&Principal::Replication))
-        })
-    }
-
-    /// Whether the policy refers to an action or a resource that requires format 14 of a cell's index: those of queues
-    /// and topics, and Bulkhead's extensions to S3 and STS.
-    pub fn needs_index_format_14(&self) -> bool {
-        self.statements.iter().any(|statement| {
-            statement.actions.needs_index_format_14
-                || statement.resources.iter().flat_map(|resources| &resources.items).any(Resource::is_messaging)
-        })
-    }
-
-    /// Whether the policy refers to `sts:RevokeSession` or an `admin:` action, which require index format 15.
-    pub fn needs_index_format_15(&self) -> bool {
-        self.statements.iter().any(|statement| statement.actions.needs_index_format_15)
+        self.statements
+            .iter()
+            .any(|statement| statement.principals.iter().any(|list| list.items.contains(&Principal::Replication)))
     }
 
     /// Whether the policy refers to [`READ_UNDO_LOG`], which requires index format 16.
     pub fn needs_index_format_16(&self) -> bool {
         self.statements.iter().any(|statement| statement.actions.names_undo_log)
-    }
-
-    /// Whether the policy refers to a KMS action, resource or condition key. A wildcard that also matches actions of
-    /// other services does not count.
-    pub fn uses_kms(&self) -> bool {
-        self.statements.iter().any(|statement| {
-            statement.actions.uses_kms
-                || statement.resources.iter().flat_map(|resources| &resources.items).any(Resource::is_kms)
-                || statement.condition_keys().any(Key::is_kms)
-        })
     }
 }
 

@@ -108,16 +108,6 @@ impl Resource {
         }
     }
 
-    /// Whether the resource is an ARN of SQS or SNS.
-    pub fn is_messaging(&self) -> bool {
-        matches!(self.kind, ResourcePatternKind::Messaging(_))
-    }
-
-    /// Whether the resource is a KMS ARN.
-    pub fn is_kms(&self) -> bool {
-        self.kind == ResourcePatternKind::KmsKey
-    }
-
     /// Whether the resource matches this ARN. `None` if a variable has no value.
     pub fn matches(&self, arn: &str, values: &dyn ConditionValueSource) -> Option<bool> {
         self.pattern.matches(arn, values)

@@ -108,25 +108,3 @@ fn key_policy_accepts_only_kms_actions_and_resources() {
         r#"{"Statement":{"Effect":"Allow","Principal":"*","Action":"kms:Decrypt","Resource":"arn:aws:s3:::b/*"}}"#;
     assert!(Policy::for_bucket(bucket_policy, "b").is_err());
 }
-
-#[test]
-fn policy_that_needs_kms_support_is_detected() {
-    for (fields, expected) in [
-        (r#""Action":"*","Resource":"*""#, false),
-        (r#""Action":"*:Get*","Resource":"*""#, false),
-        (r#""NotAction":"s3:*","Resource":"*""#, false),
-        (
-            r#""Action":"s3:*","Resource":"*","Condition":{"Null":{"s3:x-amz-server-side-encryption-aws-kms-key-id":true}}"#,
-            false,
-        ),
-        (r#""Action":["s3:*","kms:Decrypt"],"Resource":"*""#, true),
-        (r#""Action":"*:Decrypt","Resource":"*""#, true),
-        (r#""NotAction":"kms:*","Resource":"*""#, true),
-        (r#""Action":"*","NotResource":"arn:aws:kms:*:*:alias/a""#, true),
-        (r#""Action":"*","Resource":"arn:aws:s3:::b/${kms:CallerAccount}""#, true),
-        (r#""Action":"*","Resource":"*","Condition":{"StringLike":{"kms:EncryptionContext:aws:s3:arn":"a*"}}"#, true),
-    ] {
-        let text = format!(r#"{{"Version":"2012-10-17","Statement":{{"Effect":"Allow",{fields}}}}}"#);
-        assert_eq!(Policy::for_identity(&text).expect(fields).uses_kms(), expected, "{fields}");
-    }
-}

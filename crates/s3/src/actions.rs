@@ -179,10 +179,6 @@ crate::actions!(rows);
 const UNSIGNED_ACTIONS: [&str; 3] =
     ["sts:AssumeRoleWithSAML", "sts:AssumeRoleWithWebIdentity", "sts:ListRolesForWebIdentity"];
 
-/// The STS actions that are specific to Bulkhead and do not exist in AWS.
-pub const STS_EXTENSIONS: [&str; 3] =
-    ["sts:GetShareCredentials", "sts:GetSignInSession", "sts:ListRolesForWebIdentity"];
-
 impl Action {
     /// The action of IAM or STS that has this name.
     pub fn find(name: &str) -> Option<&'static Self> {

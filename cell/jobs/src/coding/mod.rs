@@ -19,7 +19,6 @@ use bulkhead_cell_chunks::Topology;
 use bulkhead_cell_index::{
     coding::{CodingCommand, CodingQueue, CodingQueuePosition},
     command::Command,
-    format::V14,
     record::Segment,
 };
 use bulkhead_cell_limits::{COMMIT_TIMEOUT, coding::CODING_QUEUE_PAGE_ENTRIES};
@@ -56,9 +55,6 @@ fn topology_if_ready(cx: &JobContext, scheme: ErasureScheme) -> Result<Arc<Topol
     }
     if !cx.index.replica().status().is_ready {
         return Err("waiting for the index");
-    }
-    if cx.index.replica().format_version() < V14 {
-        return Err("waiting for the cell's format upgrade");
     }
 
     let az_count = |topology: &Topology| topology.members().map(|member| &member.az).collect::<BTreeSet<_>>().len();

@@ -18,7 +18,6 @@ use bulkhead_cell_index::{
     cell_key::CellKey,
     command::Command,
     encryption::{AccountKeyCommand, RootKeys},
-    format::ENCRYPTION_MIN_FORMAT,
     index::IndexHandle,
     keys::encryption::account_keys,
 };
@@ -149,8 +148,7 @@ impl RootKeyMaintenance {
     /// Advances the switch to the first root key in the file. Returns whether there is more to do immediately.
     async fn switch_to_preferred_key(&mut self, root_keys: Option<RootKeys>) -> Result<bool, RootKeysError> {
         self.keyring.verify_preferred_root_key(&self.env.rng).await?;
-        let replica = self.index.replica();
-        Ok(replica.is_leader() && replica.format_version() >= ENCRYPTION_MIN_FORMAT && self.rotate(root_keys).await?)
+        Ok(self.index.replica().is_leader() && self.rotate(root_keys).await?)
     }
 
     /// Runs the leader's part of the rotation. Returns whether there is more to do immediately.

@@ -11,14 +11,13 @@ use crate::{
     blob_io, bucket,
     context::{recorded_outcome, unexpected_response_error},
     data_keys::{self, EncryptionMethod},
-    etag, staged_data, upgrade, validate,
+    etag, staged_data, validate,
 };
 use bulkhead_cell_admission::cost::Cost;
 use bulkhead_cell_index::{
     apply::condition,
     command::{Command, CommandResponse, WriteCondition},
     encryption::{Encryption, EncryptionKeyKind},
-    format::V14,
     manifest,
     record::{Layout, Object},
     sharing::{ObjectCopy, SharedWriteCommand},
@@ -62,7 +61,6 @@ pub async fn run(
     keys: Vec<[String; 2]>,
     expected_etags_digest: [u8; 32],
 ) -> Result<Response, OpError> {
-    upgrade::require_data_format(node, caller, V14, "CopyObjects").await?;
     let to_response = |result| {
         if result == CommandResponse::Ok { Ok(Response::Copied) } else { Err(unexpected_response_error(&result)) }
     };

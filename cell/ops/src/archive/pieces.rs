@@ -14,13 +14,12 @@ use crate::{
         fingerprint_key,
         pack::{self, TableEntry},
     },
-    etag, upgrade,
+    etag,
 };
 use bulkhead_cell_admission::cost::Cost;
 use bulkhead_cell_index::{
     bookkeeping::BlobState,
     command::Rejection,
-    format::V14,
     keys,
     manifest::{Run, SourceBlob},
     record::Object,
@@ -223,7 +222,6 @@ async fn open_bucket_and_blob_store(
     caller: &Caller,
     name: &str,
 ) -> Result<(CallerBucket, AccountBlobStore), OpError> {
-    upgrade::require_data_format(node, caller, V14, "Deduplication").await?;
     let bucket = CallerBucket::open(node, caller, name).await?;
     let key = node.get_or_create_account_key(caller, bucket.record.owner).await?;
     Ok((bucket, AccountBlobStore::new(node, caller, key.account, &key.secret)))

@@ -100,16 +100,15 @@ impl ControlPlaneClient {
             Ok(DestinationCheckResult { lacks_object_lock: destination_lacks_object_lock }) => {
                 Ok(destination_lacks_object_lock)
             }
-            // A 404 means that the bucket does not exist yet, or that the control plane runs an older build without
-            // this call. Accepting the destination is safe, because each object version is checked again when it is
-            // replicated.
+            // A 404 means that the bucket does not exist yet. Accepting the destination is safe, because each object
+            // version is checked again when it is replicated.
             Err(error) if error.status() == Some(StatusCode::NOT_FOUND) => Ok(false),
             Err(error) => Err(error_message(error)),
         }
     }
 
     /// Returns the unique ids of the given users and roles that exist in an account of another cell. Returns `None` if
-    /// the fleet has no such account or runs an older build.
+    /// the fleet has no such account.
     ///
     /// # Errors
     /// Fails if the request to the control plane fails.

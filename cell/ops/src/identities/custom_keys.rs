@@ -8,7 +8,6 @@ use super::{IdentityEdit, IdentityError, policies::check_identity_policy, secret
 use crate::{Caller, NodeContext, OpError, control_plane_client::ClaimError};
 use bulkhead_cell_index::{
     cell_key::CellKey,
-    format::V15,
     identity::{AccountConfigChange, CustomKeyDetails, IdentityKind, UserAccessKey},
     view::IndexView,
 };
@@ -152,9 +151,6 @@ impl IdentityEdit<'_> {
         manager: KeyManager,
         cell_key: &CellKey,
     ) -> Result<SavedKey, OpError> {
-        if self.data_format < V15 {
-            return Err(OpError::UpgradeRequired("A custom access key"));
-        }
         self.reject_if_key_policy("create or change access keys")?;
         request.validate().map_err(invalid)?;
         request.policy.as_deref().map_or(Ok(()), |policy| check_identity_policy(policy, self.data_format))?;

@@ -93,9 +93,6 @@ pub struct IdentityEdit<'v> {
     allowed_provider_hosts: HostAllowlist,
     /// The newest data format version that all nodes of the cell can read.
     pub(super) data_format: u8,
-    /// Whether all nodes of the cell support account moves, and can therefore decrypt session tokens that are encrypted
-    /// with the account's secret.
-    supports_account_moves: bool,
     pub(super) remote_principal_ids: &'v RemotePrincipalIds,
     pub(super) changes: Vec<AccountConfigChange>,
 }
@@ -130,7 +127,6 @@ pub async fn commit_edit<T>(
                 request_id: caller.request_id.0,
                 allowed_provider_hosts: node.settings.allowed_hosts(&IDENTITY_PROVIDER_HOSTS),
                 data_format: node.index.replica().format_version(),
-                supports_account_moves: node.supports_account_moves(),
                 remote_principal_ids: &remote_principal_ids,
                 changes: Vec::new(),
             };

@@ -5,7 +5,7 @@ use super::{
     aws_managed::{self, no_such_policy},
     check_name, check_path, check_tags,
 };
-use crate::{OpError, policies::check_supported_by_data_format};
+use crate::{OpError, upgrade::check_supported_by_data_format};
 use bulkhead_cell_index::{
     identity::{AccountConfigChange, Identity, IdentityKind, InlinePolicy, ManagedPolicy, PolicyVersion},
     restrictions::request_restrictions,
@@ -31,7 +31,7 @@ pub(super) fn check_identity_policy(document: &str, data_format: u8) -> Result<(
 }
 
 /// Rejects `aws:SourceArn` and `aws:SourceAccount`, which have a value only in resource policies, for example during
-/// log delivery. Nodes of older builds also cannot parse an identity policy that uses them.
+/// log delivery.
 pub(super) fn reject_source_condition_keys(policy: Policy) -> Result<Policy, OpError> {
     if policy.uses_log_delivery_or_source_keys() {
         let reason = "The policy is not valid: aws:SourceArn and aws:SourceAccount can be used only in bucket \
@@ -343,13 +343,7 @@ impl IdentityEdit<'_> {
         policy_name: &str,
         is_attached: bool,
     ) -> Result<(), OpError> {
-        let ManagedPolicy { name, versions, .. } = self.managed_policy(policy_name)?;
-        // Check that all nodes can read an AWS managed policy before attaching it. These policies are built into the
-        // program, and a node of an older build would ignore one that it does not have.
-        if is_attached && super::aws_managed::is_aws_managed(&name) {
-            versions.iter().try_for_each(|version| check_identity_policy(&version.document, self.data_format))?;
-        }
-
+        let ManagedPolicy { name, .. } = self.managed_policy(policy_name)?;
         let was_already_executed = self.was_already_executed;
         let result = self.update_identity(kind, identity_name, |identity| {
             let previous_count = identity.attached_policies.len();
@@ -397,34 +391,5 @@ mod tests {
             let fits = minify_and_check_size([&mut document], "PolicySize", max).is_ok();
             assert_eq!(fits.then_some(document.as_str()), expected, "{max}");
         }
-    }
-
-    #[test]
-    fn policy_with_new_condition_key_requires_upgrade() {
-        for statement_tail in
-            [r#""*","Condition":{"Null":{"aws:TokenIssueTime":"true"}}"#, r#""arn:aws:s3:::b/${aws:PrincipalTag/a}""#]
-        {
-            let policy = format!(
-                r#"{{"Version":"2012-10-17","Statement":{{"Effect":"Deny","Action":"*","Resource":{statement_tail}}}}}"#
-            );
-            assert!(matches!(check_identity_policy(&policy, 13), Err(OpError::UpgradeRequired(_))));
-            assert!(check_identity_policy(&policy, 14).is_ok());
-        }
-    }
-
-    #[test]
-    fn policy_with_kms_or_replication_action_requires_upgrade() {
-        let policy_allowing =
-            |action| format!(r#"{{"Statement":{{"Effect":"Allow","Action":"{action}","Resource":"*"}}}}"#);
-        assert!(matches!(
-            check_identity_policy(&policy_allowing("s3:ReplicateDelete"), 12),
-            Err(OpError::UpgradeRequired(_))
-        ));
-        assert!(check_identity_policy(&policy_allowing("s3:Replicate*"), 12).is_ok());
-        assert!(matches!(check_identity_policy(&policy_allowing("kms:Decrypt"), 9), Err(OpError::UpgradeRequired(_))));
-        assert!(
-            check_identity_policy(&policy_allowing("kms:Decrypt"), 10).is_ok()
-                && check_identity_policy(&policy_allowing("*"), 9).is_ok()
-        );
     }
 }

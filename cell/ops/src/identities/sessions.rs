@@ -9,7 +9,6 @@ use crate::OpError;
 use base64::{Engine as _, engine::general_purpose::STANDARD as BASE64};
 use bulkhead_cell_index::{
     cell_key::CellKey,
-    format::{V14, V15},
     identity::{AccountConfigChange, IdentityKind},
     restrictions::{self, session_revocation},
     view::IndexView,
@@ -342,10 +341,6 @@ impl IdentityEdit<'_> {
     /// # Errors
     /// Fails with `Invalid` unless `key` could belong to temporary credentials of the account.
     pub fn revoke_session(&mut self, key: &str, is_sign_out: bool) -> Result<(), OpError> {
-        if self.data_format < V15 {
-            return Err(OpError::UpgradeRequired("Revoking a session"));
-        }
-
         let invalid = || IdentityError::Invalid("AccessKeyId does not belong to a session of this account.".into());
         let key = key
             .parse::<AccessKeyId>()
@@ -396,8 +391,7 @@ impl IdentityEdit<'_> {
     /// Issues temporary credentials, which expire no later than the caller's custom key. Nothing is stored.
     ///
     /// # Errors
-    /// Fails with `UpgradeRequired` if some node might not be able to read the token, and with `Invalid` if the token
-    /// is too long.
+    /// Fails with `Invalid` if the token is too long.
     pub fn issue_credentials(&self, mut session: Session, cell_key: &CellKey) -> Result<IssuedCredentials, OpError> {
         session.expires_at = self.limit_to_caller_expiry(Some(session.expires_at)).unwrap_or(session.expires_at);
         match session.holder {
@@ -409,18 +403,10 @@ impl IdentityEdit<'_> {
             }
         }
 
-        if session.attributes != SessionAttributes::default() && self.data_format < V14 {
-            return Err(OpError::UpgradeRequired("A session with tags or a source identity"));
-        }
-        if session.purpose != SessionPurpose::General && self.data_format < V14 {
-            return Err(OpError::UpgradeRequired("A sign-in session or share link"));
-        }
-
-        // Encrypt with the account's secret instead of the cell key if possible, so that the session stays valid when
-        // the account moves to another cell.
-        let account_token_key = cell_key.session_key(self.view.reader(), self.account)?;
-        let cell_key = if self.supports_account_moves { &account_token_key } else { cell_key };
-        let token = session.to_token(cell_key, self.rng);
+        // Encrypt with the account's secret instead of the cell key, so that the session stays valid when the account
+        // moves to another cell.
+        let session_key = cell_key.session_key(self.view.reader(), self.account)?;
+        let token = session.to_token(&session_key, self.rng);
 
         if token.len() > SESSION_TOKEN_CHARACTERS_MAX {
             let message = "The combined size of the session policy, the session tags and the identity token's claims \
@@ -428,7 +414,7 @@ impl IdentityEdit<'_> {
             return Err(IdentityError::Invalid(message.into()).into());
         }
 
-        Ok(IssuedCredentials { secret: cell_key.derive_user_key_secret(&session.access_key_id), session, token })
+        Ok(IssuedCredentials { secret: session_key.derive_user_key_secret(&session.access_key_id), session, token })
     }
 
     fn check_and_record_session_policy(&mut self, policy: &str) -> Result<(), OpError> {
@@ -441,9 +427,7 @@ impl IdentityEdit<'_> {
     /// restrictions, which a restore cannot undo.
     pub(super) fn record_session_policy(&mut self, policy: &str) -> Result<(), OpError> {
         for restriction in restrictions::request_restrictions::for_session_issued(policy) {
-            if self.data_format >= V15
-                && restrictions::load_restriction_state(self.view.reader(), self.account, &restriction)?.is_none()
-            {
+            if restrictions::load_restriction_state(self.view.reader(), self.account, &restriction)?.is_none() {
                 self.changes.push(AccountConfigChange::AddRestrictions(vec![restriction]));
             }
         }
@@ -492,14 +476,13 @@ impl IdentityEdit<'_> {
         policy.map_or(Ok(()), |policy| self.check_and_record_session_policy(policy))?;
         let role = self.identity(IdentityKind::Role, role)?;
         let max = role.role.as_ref().map_or(SESSION_SECONDS_MAX, |role| role.session_seconds_max);
-        let source_credentials = source_credentials.filter(|_| self.data_format >= V15);
         let holder = SessionHolder::Role { name: role.name, id: role.id, session_name: session_name.to_owned() };
 
         let session = Session {
             policy: policy.map(str::to_owned),
             web_identity: web_identity.map(WebIdentity::with_only_session_claims),
             attributes: attributes.clone(),
-            audit_subject: audit_subject.filter(|_| self.data_format >= V14).map(str::to_owned),
+            audit_subject: audit_subject.map(str::to_owned),
             parent_session_key_id: source_credentials.and_then(|source| Some(source.session?.access_key_id.clone())),
             source_access_key_id: source_credentials.map(|source| source.key.clone()),
             ..self.new_session(holder, seconds, SESSION_SECONDS_MIN..=max)?

@@ -5,8 +5,8 @@ use super::{
 };
 use crate::{
     OpError,
-    policies::check_supported_by_data_format,
     principals::{self, PolicyRenderer, malformed_policy_error},
+    upgrade::check_supported_by_data_format,
 };
 use bulkhead_cell_index::{
     identity::{AccountConfigChange, Identity, IdentityKind, Role, UserAccessKey},

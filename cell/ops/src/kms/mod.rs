@@ -74,17 +74,13 @@ pub struct KeyEditor<'k, 'v> {
 /// Runs `compute_changes` on a view of the caller's keys, and commits the resulting changes.
 ///
 /// # Errors
-/// Fails with the error of `compute_changes` or [`commit_edit`], or with [`OpError::UpgradeRequired`].
+/// Fails with the error of `compute_changes` or [`commit_edit`].
 pub async fn edit_keys<T>(
     node: &NodeContext,
     caller: &Caller,
     action: &'static str,
     compute_changes: impl Fn(&mut KeyEditor<'_, '_>) -> Result<T, OpError>,
 ) -> Result<T, OpError> {
-    if !node.supports_encryption() {
-        return Err(OpError::UpgradeRequired("KMS"));
-    }
-
     let account_key = &node.get_or_create_account_key(caller, caller.account).await?;
     let region = &*node.arn_region(caller.account);
     let run_in_edit = |edit: &mut IdentityEdit<'_>| {

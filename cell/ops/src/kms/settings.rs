@@ -4,8 +4,8 @@ use super::{KeyEditor, KmsError, require_in_range};
 use crate::{
     OpError,
     identities::{IdentityError, check_tags, merge_tags, remove_tags},
-    policies::check_supported_by_data_format,
     principals::{self, PolicyRenderer, malformed_policy_error},
+    upgrade::check_supported_by_data_format,
 };
 use bulkhead_cell_index::{
     named_key::{KeyRotation, KeyState, NamedKey},

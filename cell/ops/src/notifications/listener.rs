@@ -6,13 +6,9 @@
 //! listener fails.
 
 use super::{RequestedEvents, known_buckets::KnownBuckets, listener_lines::ListenerLines, require_owner};
-use crate::{
-    AuthorizationContext, Caller, NodeContext, OpError, authorise::authorise_in_account, bucket,
-    queues::require_queue_support, upgrade::require_data_format,
-};
+use crate::{AuthorizationContext, Caller, NodeContext, OpError, authorise::authorise_in_account, bucket};
 use bulkhead_cell_index::{
     command::{Command, Rejection},
-    format::V15,
     index::{RequestMetadata, SubmitError},
     keys::queues,
     notification::{ALL_BUCKETS, ListenerCommand, listener_queue_name},
@@ -85,13 +81,11 @@ impl EventListener {
         let filter = requested.filter.clone();
         let mut position = ListenerPosition::default();
         let (bucket_name_and_id, open_command) = if let Some(name) = bucket_name {
-            require_queue_support(node, caller, "Listening for events").await?;
             let view = node.linearizable_view(caller).await?;
             let bucket = bucket::find_and_authorise(&view, caller, Call::ListenBucketNotification, &name)?;
             require_owner(caller, bucket.owner)?;
             (Some((name, bucket.id)), ListenerCommand::Open(bucket.id, filter))
         } else {
-            require_data_format(node, caller, V15, "Listening for the events of all buckets").await?;
             authorise_account_listener(caller)?;
             let view = node.linearizable_view(caller).await?;
             position.known_buckets.update(&view, caller)?;

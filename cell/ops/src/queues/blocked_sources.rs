@@ -5,7 +5,6 @@ use super::access::{self, MessagingResource, MessagingService, NotifyingService}
 use crate::{Caller, NodeContext, OpError, identities::IdentityEdit};
 use bulkhead_cell_index::{
     account_scan,
-    format::V15,
     identity::AccountConfigChange,
     keys,
     queue::{MessageDestination, blocked_sources, read},
@@ -18,7 +17,7 @@ pub(crate) fn update_blocked_sources(
     edit: &mut IdentityEdit<'_>,
 ) -> Result<(), OpError> {
     let view = edit.view;
-    for change in edit.changes.iter_mut().filter(|_| edit.data_format >= V15) {
+    for change in &mut edit.changes {
         if let AccountConfigChange::Queue { name, queue: Some(new_queue) } = change {
             let old_queue = keys::queues::queue(edit.account, name).get(view.reader())?;
             let old_resource = old_queue

@@ -10,41 +10,21 @@ pub mod render;
 
 pub use long_poll::{LongPollWaiters, ReceiveOptions, receive};
 
-use super::{Caller, NodeContext, OpError, context::recorded_outcome, upgrade};
+use super::{Caller, NodeContext, OpError, context::recorded_outcome};
 use bulkhead_cell_index::{
     command::{Command, CommandResponse, Rejection},
-    format::{V14, V15},
     index::RequestMetadata,
     queue::{
         MessageDestination, MessageId,
         command::{NewMessage, QueueCommand, QueueRejection},
     },
 };
-use bulkhead_cell_limits::queues::MESSAGE_BYTES_MAX_V14;
 use bulkhead_model::Timestamp;
-use content::{GROUP_ID_ATTRIBUTE, MessageContent};
+use content::MessageContent;
 
 impl From<QueueRejection> for OpError {
     fn from(rejection: QueueRejection) -> Self {
         Rejection::Queue(rejection).into()
-    }
-}
-
-/// # Errors
-/// Fails with [`OpError::UpgradeRequired`] until all nodes of the cell support queues.
-pub async fn require_queue_support(node: &NodeContext, caller: &Caller, feature: &'static str) -> Result<(), OpError> {
-    upgrade::require_data_format(node, caller, V14, feature).await
-}
-
-/// Returns the feature of these messages, if any, that nodes with data format 14 do not support.
-fn feature_of_format_15(messages: &[(MessageContent, Option<u32>)]) -> Option<&'static str> {
-    let contents = || messages.iter().map(|(content, _)| content);
-    if contents().map(MessageContent::size).sum::<usize>() > MESSAGE_BYTES_MAX_V14 {
-        Some("A message or batch of more than 256 KiB")
-    } else if contents().any(|content| content.system_attributes.contains_key(GROUP_ID_ATTRIBUTE)) {
-        Some(GROUP_ID_ATTRIBUTE)
-    } else {
-        contents().any(|content| content.protocol_texts().next().is_some()).then_some("A message for each protocol")
     }
 }
 
@@ -64,20 +44,9 @@ pub async fn send(
         return Err(OpError::DiskFull);
     }
 
-    if let Some(feature) = feature_of_format_15(messages) {
-        upgrade::require_data_format(node, caller, V15, feature).await?;
-    }
-
-    // Every build in the cell must derive the same ids, because another node can answer the retry.
-    let uses_uuids = node.index.replica().format_version() >= V15;
-    let message_id = |index| {
-        let id = MessageId(caller.nth_request_id(index).0.to_be_bytes());
-        if uses_uuids { id.with_uuid_bits() } else { id }
-    };
-
     let account_key = node.get_or_create_account_key(caller, caller.account).await?;
     let encrypt_message = |(index, (content, delay_seconds)): (usize, &(MessageContent, _))| NewMessage {
-        id: message_id(index),
+        id: MessageId(caller.nth_request_id(index).0.to_be_bytes()).with_uuid_bits(),
         delay_seconds: *delay_seconds,
         encrypted_body: content.encrypt(&node.env.rng, &account_key),
     };

@@ -12,7 +12,6 @@ use crate::{
     queues::access::{self, MessagingService, POLICY_ATTRIBUTE},
 };
 use bulkhead_cell_index::{
-    format::V15,
     keys,
     queue::topic::{Subscription, Topic},
     version::Tags,
@@ -60,9 +59,6 @@ pub fn set_topic_attribute(edit: &IdentityEdit<'_>, topic: &mut Topic, name: &st
         (POLICY_ATTRIBUTE, _) => stored_value = access::policy_to_store(edit.view, MessagingService::Sns, value)?,
         (DELIVERY_POLICY_ATTRIBUTE, _) => drop(TopicDeliveryPolicy::parse(value)?),
         ("DisplayName", _) => check_subject_or_display_name(name, value)?,
-        (MESSAGE_SIZE_ATTRIBUTE, _) if edit.data_format < V15 => {
-            return Err(OpError::UpgradeRequired("A topic's MaximumMessageSize"));
-        }
         (MESSAGE_SIZE_ATTRIBUTE, _) => {
             if !value.is_empty() && !value.parse().is_ok_and(|bytes: u32| MESSAGE_BYTES_RANGE.contains(&bytes)) {
                 let (min, max) = MESSAGE_BYTES_RANGE.into_inner();

@@ -19,11 +19,9 @@ use crate::{
         content::MessageContent,
         message_validation::is_valid_queue_name_or_entry_id,
     },
-    upgrade,
 };
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use bulkhead_cell_index::{
-    format::V15,
     keys,
     queue::{
         MessageDestination, MessageId, read,
@@ -70,7 +68,6 @@ impl SnsOps<'_> {
         let mut account_key = None;
         if request.endpoint.authorization.is_some() {
             self.require_authorised_topic(&node.linearizable_view(caller).await?, "sns:Subscribe", &request.topic_arn)?;
-            upgrade::require_data_format(node, caller, V15, "A password in an endpoint").await?;
             account_key = Some(node.get_or_create_account_key(caller, caller.account).await?);
         }
 
@@ -113,7 +110,7 @@ impl SnsOps<'_> {
         let mut new_subscription = self.new_subscription(view, request)?;
         if webhook::is_webhook_queue(&new_subscription.queue) {
             request.endpoint.store(&mut new_subscription.attributes, edit.rng, account_key);
-            if edit.data_format >= V15 && base_url.len() <= ATTRIBUTE_BYTES_MAX {
+            if base_url.len() <= ATTRIBUTE_BYTES_MAX {
                 attributes::set_attribute_value(&mut new_subscription.attributes, BASE_URL_ATTRIBUTE, base_url);
             }
         }
@@ -218,11 +215,6 @@ impl SnsOps<'_> {
         let resource =
             queue.as_ref().map_or(access::MessagingResource::from_name(MessagingService::Sqs, name), Into::into);
         access::authorise_delivery(node, caller, NotifyingService::Sns, topic_arn, resource)?;
-
-        // Older formats do not apply the policy of a queue that is created later to its sources.
-        if queue.is_none() && node.index.replica().format_version() < V15 {
-            return Err(invalid_parameter(format!("The queue {name} does not exist. Create it first.")));
-        }
         Ok(name.to_owned())
     }
 

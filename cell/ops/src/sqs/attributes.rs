@@ -11,18 +11,14 @@ use crate::{
     },
 };
 use bulkhead_cell_index::{
-    format::V15,
     keys::queues,
     queue::{Queue, RedrivePolicy, blocked_sources, read},
     version::Tags,
     view::IndexView,
 };
-use bulkhead_cell_limits::{
-    queues::MESSAGE_BYTES_MAX_V14,
-    sqs::{
-        DATA_KEY_REUSE_SECONDS_RANGE, DELAY_SECONDS_RANGE, MESSAGE_BYTES_RANGE, RETENTION_SECONDS_RANGE,
-        VISIBILITY_SECONDS_RANGE, WAIT_SECONDS_RANGE,
-    },
+use bulkhead_cell_limits::sqs::{
+    DATA_KEY_REUSE_SECONDS_RANGE, DELAY_SECONDS_RANGE, MESSAGE_BYTES_RANGE, RETENTION_SECONDS_RANGE,
+    VISIBILITY_SECONDS_RANGE, WAIT_SECONDS_RANGE,
 };
 use std::{collections::BTreeMap, ops::RangeInclusive};
 
@@ -111,12 +107,7 @@ impl SqsOps<'_> {
         for (name, value) in attributes {
             match name.as_str() {
                 "DelaySeconds" => queue.delay_seconds = parse_number(name, value, DELAY_SECONDS_RANGE)?,
-                "MaximumMessageSize" => {
-                    queue.message_bytes_max = parse_number(name, value, MESSAGE_BYTES_RANGE)?;
-                    if queue.message_bytes_max > self.message_bytes_max() {
-                        return Err(OpError::UpgradeRequired("A MaximumMessageSize of more than 256 KiB"));
-                    }
-                }
+                "MaximumMessageSize" => queue.message_bytes_max = parse_number(name, value, MESSAGE_BYTES_RANGE)?,
                 "MessageRetentionPeriod" => {
                     queue.retention_seconds = parse_number(name, value, RETENTION_SECONDS_RANGE)?
                 }
@@ -137,15 +128,6 @@ impl SqsOps<'_> {
         }
 
         Ok(())
-    }
-
-    /// The largest `MaximumMessageSize` that all nodes of the cell support, which is also the default.
-    pub(super) fn message_bytes_max(&self) -> u32 {
-        if self.node.index.replica().format_version() >= V15 {
-            *MESSAGE_BYTES_RANGE.end()
-        } else {
-            MESSAGE_BYTES_MAX_V14 as u32
-        }
     }
 
     fn set_text_attribute(

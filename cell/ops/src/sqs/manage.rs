@@ -18,7 +18,10 @@ use bulkhead_cell_index::{
     restrictions::request_restrictions,
     version::Tags,
 };
-use bulkhead_cell_limits::{queues::QUEUES_PER_ACCOUNT_MAX, sqs::NAME_BYTES_MAX};
+use bulkhead_cell_limits::{
+    queues::QUEUES_PER_ACCOUNT_MAX,
+    sqs::{MESSAGE_BYTES_RANGE, NAME_BYTES_MAX},
+};
 use bulkhead_model::restrictions::Restriction;
 use bulkhead_policy::{ConditionValueList, Key, TagOwner};
 use serde_json::Value;
@@ -50,7 +53,7 @@ impl SqsOps<'_> {
         self.commit_edit(ConditionValueList::default().with_tags(TagOwner::Request, tags), |sqs, edit| {
             let existing = sqs.find_queue(edit.view, name)?;
             let mut queue = existing.clone().unwrap_or_else(|| Queue {
-                message_bytes_max: sqs.message_bytes_max(),
+                message_bytes_max: *MESSAGE_BYTES_RANGE.end(),
                 ..Queue::new(name.to_owned(), QueueId(edit.rng.u64()), edit.now)
             });
             sqs.authorise(sqs.action, &queue)?;

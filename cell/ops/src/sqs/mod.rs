@@ -15,7 +15,6 @@ use crate::{
     queues::{
         access::{self, MessagingService},
         message_validation::is_valid_queue_name_or_entry_id,
-        require_queue_support,
     },
 };
 use bulkhead_cell_index::{
@@ -39,13 +38,11 @@ pub struct SqsOps<'r> {
 
 impl<'r> SqsOps<'r> {
     /// # Errors
-    /// Fails with [`OpError::UpgradeRequired`] if the cell does not support queues yet, and with
-    /// [`OpError::AccessDenied`] if the caller does not belong to the account.
-    pub async fn new(node: &'r NodeContext, caller: &'r Caller, action: &'r str) -> Result<Self, OpError> {
+    /// Fails with [`OpError::AccessDenied`] if the caller does not belong to the account.
+    pub fn new(node: &'r NodeContext, caller: &'r Caller, action: &'r str) -> Result<Self, OpError> {
         if !caller.belongs_to(caller.account) {
             return Err(OpError::AccessDenied(None));
         }
-        require_queue_support(node, caller, "SQS").await?;
         Ok(Self { node, caller, action })
     }
 

@@ -18,12 +18,9 @@ use bulkhead_s3::Call;
 const ROOT_ELEMENT: &str = "ServerSideEncryptionConfiguration";
 const DEFAULT_ENCRYPTION_ELEMENT: &str = "ApplyServerSideEncryptionByDefault";
 
-/// GetBucketEncryption. As in S3, every bucket has a configuration, unless its cell does not support encryption yet.
+/// GetBucketEncryption. As in S3, every bucket has a configuration.
 pub async fn get(cx: &mut RequestContext) -> Result<Reply, Error> {
     let encryption = bucket_settings(cx, Call::GetBucketEncryption).await?.encryption;
-    if !cx.node().supports_encryption() {
-        return Err(Code::ServerSideEncryptionConfigurationNotFoundError.into());
-    }
     Ok(Reply::xml(write(&encryption)))
 }
 

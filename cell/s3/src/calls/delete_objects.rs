@@ -31,15 +31,7 @@ pub async fn handle(cx: &mut RequestContext) -> Result<Reply, Error> {
         return Err(malformed_xml("the list must have 1 to 1,000 objects"));
     }
 
-    let mut entries = delete_element.children_named("Object").map(parse_object).collect::<Result<Vec<_>, _>>()?;
-    // Before data format 15, no version has a foreign id, and older nodes could not decode one.
-    if cx.node().index.replica().format_version() < bulkhead_cell_index::format::V15 {
-        for (_, object) in &mut entries {
-            if object.as_ref().is_ok_and(|object| object.version.is_some_and(|version| version.is_foreign())) {
-                *object = Err(Code::NoSuchVersion.into());
-            }
-        }
-    }
+    let entries = delete_element.children_named("Object").map(parse_object).collect::<Result<Vec<_>, _>>()?;
 
     // An invalid version id fails only its own entry.
     let objects: Vec<DeleteObject> = entries.iter().filter_map(|(_, object)| object.clone().ok()).collect();

@@ -42,14 +42,7 @@ pub async fn put(cx: &mut RequestContext) -> Result<Reply, Error> {
         }
     }
 
-    let change = match ownership {
-        // `OwnershipControls(true)` disables ACLs. `BucketChange::Ownership` could express the same change, but nodes
-        // that run older builds cannot decode it.
-        ObjectOwnership::BucketOwnerEnforced => BucketChange::OwnershipControls(true),
-        ownership @ ObjectOwnership::BucketOwnerPreferred => BucketChange::Ownership(ownership),
-    };
-
-    change_bucket(cx, Call::PutBucketOwnershipControls, change).await
+    change_bucket(cx, Call::PutBucketOwnershipControls, BucketChange::Ownership(ownership)).await
 }
 
 /// DeleteBucketOwnershipControls. The bucket's owner continues to own all objects.

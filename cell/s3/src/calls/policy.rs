@@ -10,9 +10,9 @@ use crate::{
     reply::Reply,
     xml::XmlWriter,
 };
-use bulkhead_cell_index::{command::BucketChange, format::ACCESS_LOGGING_MIN_FORMAT};
+use bulkhead_cell_index::command::BucketChange;
 use bulkhead_cell_limits::BUCKET_POLICY_BYTES_MAX;
-use bulkhead_cell_ops::{OpError, identities::IdentityError, policies, principals};
+use bulkhead_cell_ops::{OpError, identities::IdentityError, principals, upgrade};
 use bulkhead_policy::Policy;
 use bulkhead_s3::{Call, minio::is_minio_client};
 use http::header;
@@ -56,16 +56,7 @@ pub async fn put(cx: &mut RequestContext) -> Result<Reply, Error> {
             other => other.into(),
         })?;
 
-    // Accept a policy that names the log delivery service as a principal only after all nodes have been upgraded. An
-    // older node could not parse the policy, and would reject every request to the bucket.
-    if policy.uses_log_delivery_or_source_keys()
-        && cx.node().index.replica().format_version() < ACCESS_LOGGING_MIN_FORMAT
-    {
-        let message = "Policies cannot refer to the log delivery service until the current upgrade has finished.";
-        return Err(Error::new(Code::ServiceUnavailable, message));
-    }
-
-    policies::check_supported_by_data_format(&policy, cx.node().index.replica().format_version())?;
+    upgrade::check_supported_by_data_format(&policy, cx.node().index.replica().format_version())?;
     if policy.is_public() && access.public_access_block.is_some_and(|block| block.block_public_policy) {
         let message = "Public policies are blocked by the bucket's BlockPublicPolicy setting. Use PutPublicAccessBlock \
             to change the setting.";

@@ -16,7 +16,7 @@ use super::{
 use bulkhead_cell_limits::journals::LOGGED_TEXT_CHARACTERS_MAX;
 use bulkhead_cell_ops::{
     OpError,
-    queues::{self, access::AddPermissionParams, content::MessageContent},
+    queues::{access::AddPermissionParams, content::MessageContent},
     sns::SnsOps,
 };
 use bulkhead_model::headers;
@@ -52,7 +52,6 @@ pub async fn handle(cx: &mut RequestContext) -> Result<Reply, Error> {
     let node = cx.node();
     let caller = &cx.caller()?.with_condition_values(request.condition_values());
     let origin = format!("{scheme}://{host}");
-    queues::require_queue_support(node, caller, "SNS").await?;
 
     let result = execute(SnsOps { node, caller }, request, origin).await.map_err(|error| match Error::from(error) {
         error if error.messaging_error_name == Some("NotFound") && action.ends_with("Resource") => {

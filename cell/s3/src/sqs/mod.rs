@@ -40,7 +40,7 @@ pub async fn handle(cx: &mut RequestContext) -> Result<Reply, Error> {
     }
 
     let permission = format!("sqs:{}", action.trim_end_matches("Batch"));
-    let sqs = SqsOps::new(cx.node(), &caller, &permission).await?;
+    let sqs = SqsOps::new(cx.node(), &caller, &permission)?;
     let scheme = if cx.head.headers.contains_key(headers::TLS_VERSION) { "https" } else { "http" };
     let origin = format!("{scheme}://{}", cx.head.header_text("host")?.unwrap_or_default());
     let result = match operation {

@@ -1,9 +1,8 @@
 //! Tests that the last use of an access key is visible to all nodes, and is deleted with the key.
 
-use super::harness::{TestCell, wait_until};
+use super::harness::TestCell;
 use bulkhead_cell_index::{
-    cell_key::CellKey, command::Command, format::NEWEST_FORMAT, identity::AccessKeyLastUse, index::RequestMetadata,
-    testing::account,
+    cell_key::CellKey, command::Command, identity::AccessKeyLastUse, index::RequestMetadata, testing::account,
 };
 use bulkhead_cell_limits::KEY_USE_RESOLUTION;
 use bulkhead_model::{AccessKeyId, Timestamp};
@@ -15,12 +14,6 @@ async fn last_key_use_is_recorded_hourly_until_key_is_deleted() {
     let node = cell.node(0);
     let env = &cell.nodes[0].env;
 
-    // The Raft group accepts the command that records a key's use only after all nodes have reported that they can read
-    // its data format.
-    wait_until("the group's format is raised", &cell.nodes[0], || {
-        node.index.replica().format_version() >= NEWEST_FORMAT
-    })
-    .await;
     let execute = async |command| {
         let deadline = env.clock.now() + Duration::from_secs(60);
         node.index.execute(RequestMetadata::default(), command, deadline).await.expect("a majority").expect("valid");

@@ -1,9 +1,8 @@
 //! Tests that a bucket belongs to one account, and that a node's stale cached record of a bucket is harmless.
 
-use super::harness::{TestCell, delete_request, get_request, test_data, wait_until};
+use super::harness::{TestCell, delete_request, get_request, test_data};
 use bulkhead_cell_index::{
     command::{BucketChange, Command, Rejection},
-    format::V14,
     index::RequestMetadata,
     record::AccountSettingsRecord,
     testing::{self, account},
@@ -98,16 +97,13 @@ async fn bucket_name_belongs_to_one_account() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn quota_needs_the_owner_and_an_upgraded_cell() {
-    let cell = TestCell::start_with_older_node(V14).await;
+async fn quota_needs_the_owner() {
+    let cell = TestCell::start().await;
     cell.create_bucket("bucket").await;
     let quota = BucketQuota { bytes: Some(1), objects: None };
 
     let result = bucket_quota::set(cell.node(0), &cell.root_caller(2), "bucket", quota).await;
     assert!(matches!(result, Err(OpError::AccessDenied(_))), "{result:?}");
-
-    let result = bucket_quota::set(cell.node(0), &cell.root_caller(1), "bucket", quota).await;
-    assert!(matches!(result, Err(OpError::UpgradeRequired(_))), "{result:?}");
     assert_eq!(bucket_quota::get(cell.node(0), &cell.root_caller(1), "bucket").await.ok(), Some(BucketQuota::NONE));
 }
 
@@ -115,7 +111,6 @@ async fn quota_needs_the_owner_and_an_upgraded_cell() {
 async fn rejected_bucket_creation_releases_name_immediately() {
     let cell = TestCell::start().await;
     let settings = AccountSettingsRecord { buckets_max: Some(1), version: 1, ..AccountSettingsRecord::default() };
-    wait_until("all nodes read the new format", &cell.nodes[0], || cell.nodes[0].format_version() > 1).await;
 
     let command = Command::PutSettings { account: account(1), settings };
     let result = cell.node(0).index.execute(RequestMetadata::default(), command, cell.root_caller(1).deadline).await;
@@ -142,7 +137,6 @@ async fn rejected_bucket_creation_releases_name_immediately() {
 #[tokio::test(flavor = "multi_thread")]
 async fn suspended_account_denies_callers_allowed_by_policy() {
     let cell = TestCell::start().await;
-    wait_until("all nodes read policies", &cell.nodes[0], || cell.nodes[0].format_version() >= 5).await;
     cell.create_bucket("bucket").await;
     cell.put(0, "key", test_data(20)).await.expect("the owner can write");
 
@@ -190,7 +184,6 @@ async fn name_minio_is_reserved_but_an_existing_bucket_keeps_it() {
 #[tokio::test(flavor = "multi_thread")]
 async fn standalone_bucket_is_created_private_with_cors_and_without_public_access_block() {
     let cell = TestCell::start().await;
-    wait_until("all nodes read the new format", &cell.nodes[0], || cell.nodes[0].format_version() > 1).await;
     let node = cell.node(0).clone().with_standalone(true);
     let caller = cell.root_caller(1);
     let request = create_bucket::Request { bucket: "bucket".into(), location: None, initial_settings: Vec::new() };

@@ -4,7 +4,6 @@
 use super::harness::{CELL_KEY, TestCell, collect_body, get_request, put_request, test_data, wait_until};
 use bulkhead_cell_index::{
     command::Command,
-    format::ENCRYPTION_MIN_FORMAT,
     index::RequestMetadata,
     record::{Layout, Object, Segment},
     testing::{self, account},
@@ -14,7 +13,7 @@ use bulkhead_cell_jobs::{
 };
 use bulkhead_cell_ops::{
     OpError,
-    data_keys::{EncryptionMethod, RequestedEncryption, ResponseEncryption},
+    data_keys::ResponseEncryption,
     encryption::{Keyring, root_keys::RootKey},
     get_object, put_object,
     range::{RangeSpec, chunk_id},
@@ -267,18 +266,4 @@ async fn unencrypted_objects_report_no_encryption_until_rewritten() {
         let object_after = object_record(&cell, key).await;
         assert_eq!(Object { layout: object_before.layout.clone(), encryption: None, ..object_after }, object_before);
     }
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn cell_with_older_node_accepts_only_unencrypted_writes() {
-    let cell = TestCell::start_with_older_node(ENCRYPTION_MIN_FORMAT - 1).await;
-    cell.create_bucket("bucket").await;
-    assert_eq!(cell.put(0, "k", test_data(100)).await.expect("stored").encryption, None);
-    assert_eq!(cell.get(2, "k").await.expect("readable"), test_data(100));
-    let encryption = RequestedEncryption { method: Some(EncryptionMethod::SseS3), uses_bucket_key: None };
-    let request = put_object::Request { encryption, ..put_request("k", test_data(5)) };
-    assert!(matches!(
-        put_object::run(cell.node(0), &cell.root_caller(1), request).await,
-        Err(OpError::UpgradeRequired(_))
-    ));
 }

@@ -144,17 +144,16 @@ async fn full_disks_reject_new_messages_and_let_consumers_empty_the_queue() {
     let disks: Vec<_> = (0..3).map(|n| FaultyDisk::new(n, RESERVE_BYTES)).collect();
     let cell = TestCell::start_with_disks(|n, _| Arc::new(disks[n as usize - 1].clone())).await;
     let callers = [1; 3].map(|account| cell.root_caller(account));
-    let sqs_for_caller =
-        async |n: usize| SqsOps::new(cell.node(0), &callers[n], "sqs:*").await.expect("the cell has queues");
+    let sqs_for_caller = |n: usize| SqsOps::new(cell.node(0), &callers[n], "sqs:*").expect("the caller is the owner");
     let message = || vec![Ok((MessageContent { body: "work".into(), ..MessageContent::default() }, None))];
-    sqs_for_caller(0).await.create_queue("jobs", &Vec::new(), &Vec::new()).await.expect("a new name");
-    sqs_for_caller(1).await.send_messages("jobs", message()).await.expect("the disks have free space");
+    sqs_for_caller(0).create_queue("jobs", &Vec::new(), &Vec::new()).await.expect("a new name");
+    sqs_for_caller(1).send_messages("jobs", message()).await.expect("the disks have free space");
 
     disks.iter().for_each(|disk| disk.set_capacity(RESERVE_BYTES - 1));
     cell.nodes[0].exchange_peer_status().await;
-    sqs_for_caller(1).await.send_messages("jobs", message()).await.expect("a retry gets the recorded outcome");
+    sqs_for_caller(1).send_messages("jobs", message()).await.expect("a retry gets the recorded outcome");
 
-    let sqs = sqs_for_caller(2).await;
+    let sqs = sqs_for_caller(2);
     assert!(matches!(sqs.send_messages("jobs", message()).await, Err(OpError::DiskFull)));
     let received =
         sqs.receive_messages("jobs", 10, Some(0), None, Duration::ZERO, "").await.expect("receives continue");

@@ -33,9 +33,7 @@ use bulkhead_model::{
     blueprint::Redundancy,
     erasure::ErasureConfig,
 };
-use bulkhead_raft_store::{
-    ApplyOutput, Replica, ReplicaConfig, StateColumnFamily, StateMachine, StateReader, StoreError,
-};
+use bulkhead_raft_store::{Replica, ReplicaConfig};
 use bulkhead_service::{
     Env,
     auth::Token,
@@ -80,26 +78,6 @@ pub struct TestNode {
     replica: Replica,
 }
 
-/// An index state machine that reports `format` as the newest data format that it can read.
-struct FormatLimitedStateMachine {
-    index: IndexStateMachine,
-    format: u8,
-}
-
-impl StateMachine for FormatLimitedStateMachine {
-    fn families(&self) -> &'static [StateColumnFamily] {
-        self.index.families()
-    }
-
-    fn newest_format(&self) -> u8 {
-        self.format
-    }
-
-    fn apply(&self, view: &dyn StateReader, command: &[u8]) -> Result<ApplyOutput, StoreError> {
-        self.index.apply(view, command)
-    }
-}
-
 fn real_disk(_node: u64, directory: &std::path::Path) -> Arc<dyn Disk> {
     Arc::new(RealDisk::open(directory).expect("a fresh directory"))
 }
@@ -112,12 +90,7 @@ impl TestCell {
 
     /// Like `start`, but with `node_count` nodes, assigned to the AZs round-robin.
     pub async fn start_with_nodes(node_count: u64) -> Self {
-        Self::start_with_options(node_count, NEWEST_FORMAT, EXTENT_BYTES, None, real_disk).await
-    }
-
-    /// Starts a cell of three nodes. The last node simulates an older build that reads no format above `format`.
-    pub async fn start_with_older_node(format: u8) -> Self {
-        Self::start_with_options(3, format, EXTENT_BYTES, None, real_disk).await
+        Self::start_with_options(node_count, EXTENT_BYTES, None, real_disk).await
     }
 
     /// Starts a cell of three nodes. `open_disk` returns the disk on which a node stores its chunks.
@@ -129,18 +102,16 @@ impl TestCell {
         extent_bytes: u64,
         open_disk: impl Fn(u64, &std::path::Path) -> Arc<dyn Disk>,
     ) -> Self {
-        Self::start_with_options(3, NEWEST_FORMAT, extent_bytes, None, open_disk).await
+        Self::start_with_options(3, extent_bytes, None, open_disk).await
     }
 
     /// Starts an erasure-coded cell with one node for each shard, and small chunks.
     pub async fn start_erasure_coded(erasure: ErasureConfig) -> Self {
-        Self::start_with_options(erasure.scheme.total_shards() as u64, NEWEST_FORMAT, 2 << 20, Some(erasure), real_disk)
-            .await
+        Self::start_with_options(erasure.scheme.total_shards() as u64, 2 << 20, Some(erasure), real_disk).await
     }
 
     async fn start_with_options(
         node_count: u64,
-        last_node_format: u8,
         extent_bytes: u64,
         erasure: Option<ErasureConfig>,
         open_disk: impl Fn(u64, &std::path::Path) -> Arc<dyn Disk>,
@@ -156,8 +127,7 @@ impl TestCell {
         let mut nodes = Vec::new();
         for n in 1..=node_count {
             let disk = open_disk(n, &dir.path().join(n.to_string()).join("chunks"));
-            let format = if n == node_count { last_node_format } else { NEWEST_FORMAT };
-            nodes.push(TestNode::start(n, format, &dir, disk, &blueprint, control_plane_address).await);
+            nodes.push(TestNode::start(n, &dir, disk, &blueprint, control_plane_address).await);
         }
 
         let members: Vec<_> = nodes.iter().map(|node| node.member.clone()).collect();
@@ -167,7 +137,7 @@ impl TestCell {
         }
 
         let cell = Self { nodes, env, dir };
-        cell.wait_ready(last_node_format).await;
+        cell.wait_ready().await;
         for n in 1..=2 {
             cell.create_account(account(n)).await;
         }
@@ -221,9 +191,13 @@ impl TestCell {
         Ok(body)
     }
 
-    async fn wait_ready(&self, format: u8) {
+    async fn wait_ready(&self) {
         let deadline = self.env.clock.now() + TIMEOUT;
-        while !self.nodes.iter().all(|node| node.replica.status().is_ready && node.format_version() == format) {
+        while !self
+            .nodes
+            .iter()
+            .all(|node| node.replica.status().is_ready && node.replica.format_version() == NEWEST_FORMAT)
+        {
             // The nodes agree on a data format through their status reports. Exchanging them now avoids waiting for the
             // periodic exchange.
             futures::future::join_all(self.nodes.iter().map(TestNode::exchange_peer_status)).await;
@@ -245,7 +219,6 @@ impl TestCell {
 impl TestNode {
     async fn start(
         n: u64,
-        format: u8,
         dir: &TempDir,
         disk: Arc<dyn Disk>,
         blueprint: &Blueprint,
@@ -273,8 +246,7 @@ impl TestNode {
         };
 
         let index = IndexStateMachine::new(blueprint.capacity.clone()).with_erasure(blueprint.erasure_config());
-        let state_machine = Arc::new(FormatLimitedStateMachine { index, format });
-        let replica = Replica::open(config, state_machine, env.clone()).await.expect("a fresh replica");
+        let replica = Replica::open(config, Arc::new(index), env.clone()).await.expect("a fresh replica");
         let config = bulkhead_cell::node::chunk_store_config(node, sizes);
         let peer_client = peer::PeerClient::new(Client::new(Some(&token), None), env.clock.clone());
         let chunks = ChunkStore::open(config, disk, Arc::new(peer_client), env.clone()).await.expect("fresh");
@@ -295,11 +267,6 @@ impl TestNode {
     /// Tells the node to place chunks on `nodes`.
     pub fn set_topology(&self, nodes: &[TestNode]) {
         self.context.chunks.set_topology(Topology::new(nodes.iter().map(|node| node.member.clone()).collect()));
-    }
-
-    /// The newest data format that all nodes of the Raft group can read.
-    pub fn format_version(&self) -> u8 {
-        self.replica.format_version()
     }
 
     /// Exchanges status reports with the other nodes now. A running node does this once a second.

@@ -1,6 +1,6 @@
 //! Tests the job that rotates and destroys named (KMS) keys, in a running cell.
 
-use super::harness::{TestCell, wait_until};
+use super::harness::TestCell;
 use bulkhead_cell_index::{
     command::Command,
     identity::AccountConfigChange,
@@ -17,8 +17,6 @@ async fn leader_rotates_and_destroys_keys_that_are_due() {
     let cell = TestCell::start_with_nodes(1).await;
     let node = &cell.nodes[0];
     let owner = account(1);
-    node.exchange_peer_status().await;
-    wait_until("the cell encrypts", node, || node.context.supports_encryption()).await;
 
     let mut keys = Vec::new();
     for _ in 0..3 {

@@ -1,21 +1,16 @@
 //! Tests object operations: writes, reads, preconditions, copies and deletes.
 
-use super::harness::{
-    TestCell, collect_body, delete_request, get_request, if_absent, put_request, test_data, wait_until,
-};
+use super::harness::{TestCell, collect_body, delete_request, get_request, if_absent, put_request, test_data};
 use bulkhead_cell_admission::{AdmissionRequest, AdmittedRequest, Priority, cost::Cost};
 use bulkhead_cell_index::{
     command::{BucketChange, EtagMatch, Rejection, WriteCondition},
-    format::V14,
     record::ContentHeaders,
-    storage_class::StorageClass,
     version::{Retention, RetentionMode, VersionAttributes},
 };
 use bulkhead_cell_limits::{DEFAULT_SCHEDULING_WEIGHT, DELETE_KEYS_MAX, SMALL_BODY_RESERVE_DIVISOR};
 use bulkhead_cell_ops::{
     Caller, OpError,
     body::{Body, DeclaredDigests},
-    change_bucket,
     copy_object::{self, MetadataDirective, SourceObject},
     create_bucket, delete_object, delete_objects, get_object, head_object, put_object,
     range::RangeSpec,
@@ -69,7 +64,6 @@ async fn object_of_any_size_is_immediately_readable_through_other_node() {
 #[tokio::test(flavor = "multi_thread")]
 async fn retention_date_is_checked_against_cell_time_not_node_clock() {
     let cell = TestCell::start().await;
-    wait_until("all nodes read the format of versions", &cell.nodes[0], || cell.nodes[0].format_version() > 1).await;
     let changes =
         vec![BucketChange::Versioning { enabled: true }, BucketChange::ObjectLock { default_retention: None }];
     let request = create_bucket::Request { bucket: "bucket".into(), location: None, initial_settings: changes };
@@ -166,24 +160,6 @@ async fn retried_copy_succeeds_after_source_is_deleted() {
     let new_request_result =
         copy_object::run(cell.node(1), &cell.root_caller(1), copy_request("a", "b", MetadataDirective::Copy)).await;
     assert!(matches!(new_request_result, Err(OpError::Rejected(Rejection::NoSuchKey))), "{new_request_result:?}");
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn cell_with_older_node_rejects_storage_classes_and_deduplication() {
-    let cell = TestCell::start_with_older_node(V14 - 1).await;
-    cell.create_bucket("bucket").await;
-    let put = async |class: StorageClass| {
-        let headers = ContentHeaders::default().with_storage_class(class);
-        let request = put_object::Request { headers, ..put_request("k", test_data(5)) };
-        put_object::run(cell.node(0), &cell.root_caller(1), request).await
-    };
-
-    put(StorageClass::Standard).await.expect("stored");
-    assert!(matches!(put(StorageClass::Glacier).await, Err(OpError::UpgradeRequired(_))));
-    let change = BucketChange::Deduplication { enabled: true };
-    let request = change_bucket::Request { call: change.s3_call(), bucket: "bucket".into(), change };
-    let result = change_bucket::run(cell.node(0), &cell.root_caller(1), request).await;
-    assert!(matches!(result, Err(OpError::UpgradeRequired("Deduplication"))), "{result:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

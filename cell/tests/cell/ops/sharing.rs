@@ -73,14 +73,13 @@ async fn upload_stores_own_data_if_pack_with_duplicate_data_is_released() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn copy_shares_bytes_only_if_all_nodes_support_the_format() {
-    for (cell, is_shared) in [(TestCell::start_with_older_node(13).await, false), (TestCell::start().await, true)] {
-        cell.create_bucket("bucket").await;
-        cell.put(0, "source", random_bytes(100_000)).await.expect("stored");
-        let source = copy_object::SourceObject { bucket: "bucket".into(), key: "source".into(), ..Default::default() };
-        let copy = copy_object::Request { source, bucket: "bucket".into(), key: "copy".into(), ..Default::default() };
-        copy_object::run(cell.node(0), &cell.root_caller(1), copy).await.expect("copied");
-        assert_eq!(object_record(&cell, "copy").await.layout == object_record(&cell, "source").await.layout, is_shared);
-        assert!(cell.get(2, "copy").await.expect("readable") == random_bytes(100_000));
-    }
+async fn copy_shares_the_bytes_of_its_source() {
+    let cell = TestCell::start().await;
+    cell.create_bucket("bucket").await;
+    cell.put(0, "source", random_bytes(100_000)).await.expect("stored");
+    let source = copy_object::SourceObject { bucket: "bucket".into(), key: "source".into(), ..Default::default() };
+    let copy = copy_object::Request { source, bucket: "bucket".into(), key: "copy".into(), ..Default::default() };
+    copy_object::run(cell.node(0), &cell.root_caller(1), copy).await.expect("copied");
+    assert_eq!(object_record(&cell, "copy").await.layout, object_record(&cell, "source").await.layout);
+    assert!(cell.get(2, "copy").await.expect("readable") == random_bytes(100_000));
 }
