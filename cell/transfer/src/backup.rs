@@ -17,6 +17,7 @@ use bulkhead_transfer::{
         format_blob_id,
     },
     call::ImportReceipt,
+    ticket::TicketError,
 };
 use bytes::Bytes;
 use std::collections::BTreeSet;
@@ -31,9 +32,8 @@ impl TransferService {
         account: AccountId,
         feed_consumer: String,
         (position, committed_position): (&[u8], &[u8]),
-        key: BackupKey,
     ) -> Result<BackupPage, TransferError> {
-        let backup_service = self.with_backup_key(key);
+        let backup_service = self.with_backup_key(self.backup_key.clone().ok_or(TicketError::Invalid)?);
         let mut next_page =
             backup_service.export_next_page(account, feed_consumer, (position, committed_position), true).await?;
         let account_key = match next_page.view.account_key(account)? {
@@ -166,8 +166,8 @@ impl TransferService {
         epoch_and_step: (Epoch, u64),
         (page, bodies): (&[u8], Vec<(u128, Bytes)>),
         lost_blobs: &[u128],
-        key: BackupKey,
     ) -> Result<ImportReceipt, TransferError> {
+        let key = self.backup_key.clone().ok_or(TicketError::Invalid)?;
         let transfer_page = self.decode_backup_page(page, bodies, lost_blobs).await?;
         self.with_backup_key(key).import_page_by_step(account, epoch_and_step, transfer_page, None).await
     }

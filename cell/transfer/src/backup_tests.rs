@@ -95,11 +95,10 @@ impl Fixture {
             .add_permanent_feed_consumer(account(1), feed_consumer.clone())
             .await
             .expect("the feed consumer is added");
+
+        let service = TransferService { backup_key: Some(BackupKey([1; 32])), ..self.service.clone() };
         loop {
-            let page = self
-                .service
-                .export_backup_page(account(1), feed_consumer.clone(), (&position[..], &[][..]), BackupKey([1; 32]))
-                .await;
+            let page = service.export_backup_page(account(1), feed_consumer.clone(), (&position[..], &[][..])).await;
 
             let BackupPage { exported, inline_bodies: bodies, blobs, catalogue, .. } = page.expect("a page");
             let objects = catalogue.buckets.into_iter().flat_map(|bucket| bucket.objects);

@@ -7,7 +7,7 @@
 use super::{
     TransferService, error::TransferError, pending_imports::PendingImport, receive::PageImportContext, translate,
 };
-use bulkhead_cell_index::{command::Rejection, format, move_state, record::BlobId, view::IndexView};
+use bulkhead_cell_index::{command::Rejection, move_state, record::BlobId, view::IndexView};
 use bulkhead_cell_limits::moves::{BATCH_BYTES_MAX, BATCH_DURATION_MAX, STAGED_BLOBS_MAX};
 use bulkhead_model::{AccountId, raw_space::WriteKind};
 use bulkhead_transfer::{
@@ -73,15 +73,14 @@ impl TransferService {
                 return Err(TransferError::from(Rejection::UnexpectedAccountState(presence)));
             }
 
-            let format_version = service.node.index.replica().format_version();
             for page in pages.iter().take(BATCH_PAGES_MAX as usize) {
                 let (transfer_page, _) = service.open_page(page)?;
-                if transfer_page.page.required_formats().max() > Some(format_version) {
+                if service.check_can_decode_rows(&transfer_page.page).is_err() {
                     break;
                 }
 
                 let placeholder_blob_ids = vec![BlobId::from(0_u128); translate::new_blob_ids_max(&transfer_page)?];
-                let reusable_blobs = (format_version >= format::V14).then(|| service.reusable_blobs(account));
+                let reusable_blobs = service.reusable_blobs(account);
                 let needed_blobs =
                     translate::translate_page(view.reader(), transfer_page, placeholder_blob_ids, reusable_blobs)?
                         .needed_blobs;

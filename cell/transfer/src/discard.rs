@@ -1,13 +1,12 @@
 //! Handles the transfer calls that may delete this cell's copy of an account. These include changes of the account's
 //! *presence*: whether the cell serves it, has fenced it, has a copy of it or does not have it.
 //!
-//! Since storage format 14, each call becomes a command that carries a [`DiscardProof`], the reason why the deletion
-//! loses no data. The index checks the proof when it applies the command.
+//! Each call becomes a command that carries a [`DiscardProof`], the reason why the deletion loses no data.
+//! The index checks the proof when it applies the command.
 
 use super::{TransferService, error::TransferError};
 use bulkhead_cell_index::{
     command::Command,
-    format::V14,
     keys,
     move_state::{self, MoveCommand},
     rewind::RewindCommand,
@@ -24,16 +23,16 @@ impl TransferService {
         &self,
         account: AccountId,
         (presence_command, parameters): (PresenceCommand, PresenceCommandParams),
-        proof: Option<DiscardProof>,
+        proof: DiscardProof,
     ) -> Result<AccountStatus, TransferError> {
         if let PresenceCommand::KeepAsCopy { epoch } = presence_command {
             self.cancel_rewind(account, epoch).await?;
         }
 
-        let may_discard = matches!(presence_command, PresenceCommand::Prepare { .. } | PresenceCommand::Discard { .. });
-        let command = match self.resolve_proof(proof)?.filter(|_| may_discard) {
-            Some(proof) => MoveCommand::ChangePresenceWithProof { account, presence_command, parameters, proof },
-            None => MoveCommand::ChangePresence { account, presence_command, parameters },
+        let command = if matches!(presence_command, PresenceCommand::Prepare { .. } | PresenceCommand::Discard { .. }) {
+            MoveCommand::ChangePresenceWithProof { account, presence_command, parameters, proof }
+        } else {
+            MoveCommand::ChangePresence { account, presence_command, parameters }
         };
         self.execute_and_get_status(account, command).await
     }
@@ -45,7 +44,7 @@ impl TransferService {
         let view = self.node.index.linearizable_view(self.deadline()).await?;
         let is_fenced = move_state::load(view.reader(), account)?.presence == AccountPresence::Fenced { epoch };
         match keys::undo::latest_rewind(account).get(view.reader())?.filter(|rewind| rewind.ended_at.is_none()) {
-            Some(rewind) if is_fenced && self.node.index.replica().format_version() >= V14 => {
+            Some(rewind) if is_fenced => {
                 self.execute(Command::Rewind(RewindCommand::Cancel { account, id: rewind.id })).await
             }
             Some(_) | None => Ok(()),
@@ -56,12 +55,9 @@ impl TransferService {
         &self,
         account: AccountId,
         expected_import_step: u64,
-        proof: Option<DiscardProof>,
+        proof: DiscardProof,
     ) -> Result<AccountStatus, TransferError> {
-        let command = match self.resolve_proof(proof)? {
-            Some(proof) => MoveCommand::DeleteCopyWithProof { account, expected_import_step, proof },
-            None => MoveCommand::DeleteCopy { account, expected_import_step },
-        };
+        let command = MoveCommand::DeleteCopyWithProof { account, expected_import_step, proof };
         self.execute_and_get_status(account, command).await
     }
 
@@ -73,15 +69,5 @@ impl TransferService {
         let feed = keys::feeds::feed(account).get(view.reader())?;
         Ok(!matches!(move_state.presence, AccountPresence::Copy { .. })
             || move_state.is_incomplete_or_restored(feed.as_ref()))
-    }
-
-    /// Returns the proof to attach to a command. If the caller supplied none, uses
-    /// [`DiscardProof::IncompleteOrRestored`], which the cell checks by itself. While some nodes do not support proofs,
-    /// returns `None`, or fails if a proof was supplied.
-    fn resolve_proof(&self, supplied_proof: Option<DiscardProof>) -> Result<Option<DiscardProof>, TransferError> {
-        if self.node.index.replica().format_version() >= V14 {
-            return Ok(Some(supplied_proof.unwrap_or(DiscardProof::IncompleteOrRestored)));
-        }
-        supplied_proof.map_or(Ok(None), |_| Err(TransferError::UnsupportedByOlderNodes))
     }
 }

@@ -3,15 +3,13 @@
 use bulkhead_cell_chunks::{GetError, PutError};
 use bulkhead_cell_index::{command::Rejection, format::FormatError, index::SubmitError};
 use bulkhead_cell_ops::{OpError, encryption::RootKeyError};
-use bulkhead_model::error_text::{self, TransferErrorCode};
+use bulkhead_model::error_text::TransferErrorCode;
 use bulkhead_raft_store::{ReadError, StoreError};
 use bulkhead_service::env::UnfinishedTaskError;
 use bulkhead_transfer::{call::TransferFailure, response::FailureWithCode, ticket::TicketError};
 
 #[derive(Debug, thiserror::Error)]
 pub enum TransferError {
-    #[error("some nodes may be running a build that does not support this operation; check `bulkhead rollout status`")]
-    UnsupportedByOlderNodes,
     #[error(
         "the account uses features that this cell's storage format {0} lacks; upgrade all its nodes, and check \
          `bulkhead rollout status`"
@@ -30,7 +28,7 @@ pub enum TransferError {
     DigestNotReady(String),
     #[error("this node is no longer expecting chunks for this page")]
     NoPendingImport,
-    #[error("{}", error_text::COPY_CHANGED_MESSAGE)]
+    #[error("another transfer has changed the copy")]
     CopyPositionChanged,
     #[error("{0}")]
     InvalidChunk(&'static str),
@@ -118,7 +116,6 @@ impl From<TransferError> for TransferFailure {
             // index row was exported.
             TransferError::GetChunk(_)
             | TransferError::Ticket(_)
-            | TransferError::UnsupportedByOlderNodes
             | TransferError::OutdatedIndex
             | TransferError::StorageFormatTooOld(_)
             | TransferError::ClockBehind(_)

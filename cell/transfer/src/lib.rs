@@ -45,6 +45,7 @@ pub mod tickets;
 pub mod translate;
 pub mod undo;
 pub mod unsent_writes;
+mod upgrade;
 mod verify;
 mod version_rows;
 
@@ -56,7 +57,7 @@ use axum::{
 use bulkhead_cell_index::{
     command::{Command, CommandResponse, Rejection},
     feed::FeedCommand,
-    format::{self, MOVES_MIN_FORMAT, REPLICATION_MIN_FORMAT},
+    format,
     index::RequestMetadata,
     keys,
     move_state::{self, CopyPosition, MoveCommand},
@@ -73,13 +74,12 @@ use bulkhead_cell_ops::{NodeContext, streamed_uploads::EntryPoint};
 use bulkhead_model::{AccountId, Epoch};
 use bulkhead_service::{auth::Token, listed};
 use bulkhead_transfer::{
-    backup::RestoreObject,
+    backup::BackupKey,
     call::{self, AccountDigests, AccountStatus, Call, ExportedPage},
     limits::MESSAGE_BYTES_MAX,
     response::{self, FailureWithCode},
     signing::ChunkKey,
     terms::JobTerms,
-    ticket::TicketError,
 };
 use bytes::Bytes;
 use error::TransferError;
@@ -101,6 +101,8 @@ pub struct TransferService {
     /// Set if the caller's ticket requires authenticated chunks.
     chunk_key: Option<ChunkKey>,
     terms: Option<JobTerms>,
+    /// The decrypted key of a call that exports or restores a page of a backup.
+    backup_key: Option<BackupKey>,
     /// The receipt for the replica that this call stores.
     replica_receipt: Option<u128>,
     /// The account that the caller's ticket (a transfer worker's temporary permission) covers. `None` if the caller has
@@ -129,8 +131,7 @@ struct NextPage {
 impl TransferService {
     /// Creates the state of the transfer API. The default key for encrypting secrets in transit is derived from
     /// `machine_token`, which all cells of a fleet share. That key is used only by calls that present the admin token
-    /// and specify no peer cell, as those of older cells and control planes do. Once the token is retired, only
-    /// mutual TLS protects those calls.
+    /// and specify no peer cell. Once the token is retired, only mutual TLS protects those calls.
     pub fn new(node: NodeContext, machine_token: &Token) -> Self {
         Self {
             received_unsent_writes: unsent_writes::received::ReceivedUnsentWrites::default(),
@@ -139,6 +140,7 @@ impl TransferService {
             transfer_key: TransferKey::new(machine_token),
             chunk_key: None,
             terms: None,
+            backup_key: None,
             replica_receipt: None,
             ticket_account: None,
             shared_secrets_by_peer: Arc::default(),
@@ -173,23 +175,17 @@ impl TransferService {
             return response.unwrap_or_else(|error| encode_response::<()>(Err(error)));
         }
 
-        let authorised_call = match caller {
-            Some(Extension(caller)) => service.authorise_call(caller, account, call).await,
-            None => Ok(call),
-        };
-        match authorised_call {
-            Ok(call) => Box::pin(service.handle_call(account, call)).await,
-            Err(error) => encode_response::<()>(Err(error)),
+        if let Some(Extension(caller)) = caller
+            && let Err(error) = service.authorise_call(caller, account, &call).await
+        {
+            return encode_response::<()>(Err(error));
         }
+        Box::pin(service.handle_call(account, call)).await
     }
 
     async fn handle_call(&self, account: AccountId, call: Call) -> Bytes {
         #[cfg(debug_assertions)]
         bulkhead_service::injected_bug::delay_transfer().await;
-        let min_format = if call.is_basic_move_call() { MOVES_MIN_FORMAT } else { REPLICATION_MIN_FORMAT };
-        if self.node.index.replica().format_version() < min_format {
-            return encode_response::<()>(Err(TransferError::UnsupportedByOlderNodes));
-        }
         if self.node.index.ownership_gate().is_index_outdated() {
             return encode_response::<()>(Err(TransferError::OutdatedIndex));
         }
@@ -200,7 +196,7 @@ impl TransferService {
         match call {
             Call::Status => encode_response(self.status(account).await),
             Call::ChangePresence(command, params) => {
-                encode_response(self.change_presence(account, (command, params), None).await)
+                self.change_presence_without_proof(account, (command, params)).await
             }
             Call::AddFeedConsumer { feed_consumer } => {
                 encode_response(self.add_feed_consumer(account, feed_consumer).await)
@@ -209,9 +205,8 @@ impl TransferService {
                 encode_response(self.remove_feed_consumer(account, feed_consumer).await)
             }
             Call::AdvanceDigests => encode_response(self.advance_digests(account).await),
-            Call::Export { feed_consumer, position } => self.export(account, feed_consumer, &position).await,
-            Call::Import { start_epoch, step, page } => {
-                encode_response(self.import(account, (start_epoch, step), &page).await)
+            Call::Export { feed_consumer, position } => {
+                self.export_single_page(account, feed_consumer, &position).await
             }
             Call::ReadChunk { blob, index, len } => self.read_and_send_chunk(blob, index, len).await,
             Call::WriteChunk { import_id, blob_index: blob, index, chunk } => {
@@ -226,19 +221,14 @@ impl TransferService {
             Call::AwaitUploads { epoch } => self.await_uploads(account, epoch).await,
             Call::AwaitEndpointUploads { epoch } => self.await_endpoint_uploads(account, epoch).await,
             Call::GetDigests => encode_response(self.compute_and_sign_digests(account).await),
-            Call::CheckReadable { from } => {
-                encode_response(self.check_readable(account, from).await.map(|result| (result.next, result.bytes)))
-            }
             Call::AddPermanentFeedConsumer { feed_consumer } => {
                 encode_response(self.add_permanent_feed_consumer(account, feed_consumer).await)
             }
-            Call::DeleteCopy { step } => encode_response(self.delete_copy(account, step, None).await),
+            Call::DeleteCopy { step } => self.delete_copy_without_proof(account, step).await,
             Call::ChangePresenceWithProof { presence_command, params, proof } => {
-                encode_response(self.change_presence(account, (presence_command, params), Some(proof)).await)
+                encode_response(self.change_presence(account, (presence_command, params), proof).await)
             }
-            Call::DeleteCopyWithProof { step, proof } => {
-                encode_response(self.delete_copy(account, step, Some(proof)).await)
-            }
+            Call::DeleteCopyWithProof { step, proof } => encode_response(self.delete_copy(account, step, proof).await),
             Call::BeginImportSession { start_epoch } => {
                 encode_response(self.start_import_session(account, start_epoch).await)
             }
@@ -258,21 +248,14 @@ impl TransferService {
             }
             Call::ListUnsentChanges { position } => encode_response(self.list_unsent_changes(account, &position).await),
             Call::UnsentWrite(call) => Box::pin(self.handle_unsent_writes_call(account, call)).await,
-            Call::ExportBackup { feed_consumer, position, committed_position, key } => encode_response(
-                self.export_backup_page(account, feed_consumer, (&position, &committed_position), key).await,
-            ),
-            Call::Restore { start_epoch, step, page, bodies, lost_blobs, key } => encode_response(
-                self.restore_page(account, (start_epoch, step), (&page, bodies), &lost_blobs, key).await,
-            ),
+            Call::ExportBackupSealed { feed_consumer, position, committed_position, key: _ } => {
+                encode_response(self.export_backup_page(account, feed_consumer, (&position, &committed_position)).await)
+            }
+            Call::RestoreSealed { start_epoch, step, page, bodies, lost_blobs, key: _ } => {
+                encode_response(self.restore_page(account, (start_epoch, step), (&page, bodies), &lost_blobs).await)
+            }
             Call::RestoreSigned { start_epoch, step, page, lost_blobs } => {
                 encode_response(self.restore_signed_page(account, (start_epoch, step), page, &lost_blobs).await)
-            }
-            Call::ExportBackupSealed { .. } | Call::RestoreSealed { .. } => {
-                encode_response::<()>(Err(TicketError::Invalid.into()))
-            }
-            Call::LegacyRestoreObject { bucket, key, object, body, restore_started_at } => {
-                let request = RestoreObject::from_legacy_call(bucket, key, *object, body, restore_started_at);
-                encode_response(self.restore_object_legacy(account, request).await)
             }
             Call::Damage(call) => self.handle_damage_call(account, call).await,
             Call::ActivateOutdated { start_epoch, epoch, params } => {
@@ -332,16 +315,6 @@ impl TransferService {
             self.node.streamed_uploads.block_and_wait_for_running((account, epoch), entry_points, &self.node.env.clock);
         let (has_running_uploads, ()) = join(uploads, self.report_traffic()).await;
         encode_response(Ok(has_running_uploads))
-    }
-
-    async fn import(
-        &self,
-        account: AccountId,
-        epoch_and_step: (Epoch, u64),
-        page: &[u8],
-    ) -> Result<call::ImportReceipt, TransferError> {
-        let (transfer_page, previous_position) = self.open_page(page)?;
-        self.import_page_by_step(account, epoch_and_step, transfer_page, previous_position).await
     }
 
     /// Records this node's recent request counts in the index immediately, before the account is fenced for a move.
@@ -430,11 +403,6 @@ impl TransferService {
         }
 
         Ok(incomplete_buckets.is_empty())
-    }
-
-    async fn export(&self, account: AccountId, feed_consumer: String, position: &[u8]) -> Bytes {
-        let next_page = self.export_next_page(account, feed_consumer, (position, position), false).await;
-        encode_response(next_page.map(|next_page| self.to_signed_page(&next_page)))
     }
 
     async fn check_export(&self, account: AccountId, feed_consumer: String, position: &[u8]) -> Bytes {

@@ -65,9 +65,7 @@ impl TransferService {
         account: AccountId,
         from: Option<Bytes>,
     ) -> Result<ReadCheckResult, TransferError> {
-        // Older builds send a position without the `has_deferred_blobs` flag, and ignore the flag when they receive it.
-        // Append a zero byte, so that a missing flag decodes as false.
-        let decode = |from: Bytes| call::decode::<(ReadCheckPosition, bool)>(&[&from[..], &[0]].concat());
+        let decode = |from: Bytes| call::decode::<(ReadCheckPosition, bool)>(&from);
         let (from, mut has_deferred_blobs) = from.map(decode).transpose()?.unwrap_or_default();
         let plan_reads = move |view: &IndexView| {
             Ok((plan_next_reads(view, account, from, &mut has_deferred_blobs)?, has_deferred_blobs))

@@ -11,8 +11,7 @@ use super::{
 };
 use bulkhead_cell_index::{
     command::{Command, Rejection},
-    format::V14,
-    move_state::{self, CopyPosition, MoveCommand},
+    move_state::{self, CopyPosition, ImportPage, MoveCommand},
     record::BlobId,
     upload_epochs::BlobLease,
 };
@@ -33,8 +32,8 @@ pub(super) struct PageImportContext {
 }
 
 impl TransferService {
-    /// Imports a page as the given step (sequence number). `previous_position`, from which the page was exported, is
-    /// unknown for the pages of older builds and unsigned backups.
+    /// Imports a page of a backup as the given step (sequence number). `previous_position`, from which the page was
+    /// exported, is unknown if the backup is unsigned.
     pub(super) async fn import_page_by_step(
         &self,
         account: AccountId,
@@ -69,7 +68,7 @@ impl TransferService {
         }
 
         let new_blob_ids = leases.iter().map(BlobLease::blob).collect();
-        let replica = self.node.index.replica().clone();
+        let service = self.clone();
         let reusable_blobs = self.reusable_blobs(account);
         let mut staged_blobs = BTreeMap::new();
         if let Some(import_id) = import_context.as_ref().and_then(|import_context| import_context.staged_import_id) {
@@ -84,7 +83,7 @@ impl TransferService {
         }
 
         let required_position = import_context.as_ref().map(|import_context| import_context.expected_position.clone());
-        let ((TranslatedPage { mut page, needed_blobs }, can_share_blobs), view) = self
+        let (TranslatedPage { mut page, needed_blobs }, view) = self
             .run_linearizable_read(move |view| {
                 let move_state = move_state::load(view.reader(), account)?;
                 if move_state.presence != (AccountPresence::Copy { start_epoch }) {
@@ -99,25 +98,16 @@ impl TransferService {
                     return Err(TransferError::CopyPositionChanged);
                 }
 
-                // Read the storage format after taking the view, so that it is at least as new as the format of the
+                // Check the storage format after taking the view, so that it is at least as new as the format of the
                 // view's rows.
-                let format_version = replica.format_version();
-                if transfer_page.page.required_formats().max() > Some(format_version) {
-                    return Err(TransferError::StorageFormatTooOld(format_version));
-                }
-
-                let can_share_blobs = format_version >= V14;
-                let reusable_blobs = can_share_blobs.then_some(reusable_blobs);
-                Ok((
-                    translate::translate_with_staged_blobs(
-                        view.reader(),
-                        transfer_page,
-                        new_blob_ids,
-                        reusable_blobs,
-                        staged_blobs,
-                    )?,
-                    can_share_blobs,
-                ))
+                service.check_can_decode_rows(&transfer_page.page)?;
+                Ok(translate::translate_with_staged_blobs(
+                    view.reader(),
+                    transfer_page,
+                    new_blob_ids,
+                    reusable_blobs,
+                    staged_blobs,
+                )?)
             })
             .await?;
 
@@ -128,18 +118,17 @@ impl TransferService {
         self.spill_page_inline_bodies(account, &mut page).await?;
 
         let page = Box::new(page);
-        let command = Command::Move(match (can_share_blobs, import_context) {
-            (true, Some(PageImportContext { expected_position, .. })) => MoveCommand::ImportAtPosition {
+        let command = Command::Move(match import_context {
+            Some(PageImportContext { expected_position, .. }) => MoveCommand::ImportAtPosition {
                 account,
                 copy_start_epoch: start_epoch,
                 import_step: step,
                 expected_position: Box::new(expected_position),
                 page,
             },
-            (true, None) => {
+            None => {
                 MoveCommand::ImportWithSharedBlobs { account, copy_start_epoch: start_epoch, import_step: step, page }
             }
-            (false, _) => MoveCommand::Import { account, copy_start_epoch: start_epoch, import_step: step, page },
         });
 
         self.start_import(
@@ -148,6 +137,15 @@ impl TransferService {
             needed_blobs,
         )
         .await
+    }
+
+    /// Rejects a page with rows that need a newer storage format than this cell has.
+    pub(super) fn check_can_decode_rows(&self, page: &ImportPage) -> Result<(), TransferError> {
+        let format_version = self.node.index.replica().format_version();
+        if page.required_formats().max() > Some(format_version) {
+            return Err(TransferError::StorageFormatTooOld(format_version));
+        }
+        Ok(())
     }
 
     pub(super) fn check_space_for_blobs(&self, needed_blobs: &[(Blob, BlobId)]) -> Result<(), TransferError> {

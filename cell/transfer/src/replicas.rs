@@ -209,11 +209,6 @@ impl TransferService {
     }
 
     pub(super) async fn start_replication_job(&self, account: AccountId) -> Result<u64, TransferError> {
-        // Do a linearizable read first, so that the storage format checked below is current.
-        self.node.index.linearizable_view(self.deadline()).await?;
-        if self.node.index.replica().format_version() < format::V14 {
-            return Ok(0);
-        }
         self.execute(Command::Replication(ReplicationCommand::StartJob { account })).await?;
         let view = self.node.index.linearizable_view(self.deadline()).await?;
         Ok(keys::meta::latest_replication_job(account).get(view.reader())?.unwrap_or_default().0)
@@ -361,25 +356,13 @@ impl TransferService {
 
         let existing_version =
             version_lookup::find_version(view.reader(), bucket.id, &key, version.client_version_id())?;
-        let tracks_legal_hold_owner = self.node.index.replica().format_version() >= format::V14;
-        let make_version = move |object, body| {
-            if tracks_legal_hold_owner {
-                IncomingVersion::ReplicaKeepingLegalHold { object, body }
-            } else {
-                IncomingVersion::Replica { object, body }
-            }
-        };
+        let make_version = |object, body| IncomingVersion::ReplicaKeepingLegalHold { object, body };
 
         let incoming_version = match object.zip(outgoing) {
             None if name.is_foreign() => IncomingVersion::ImportedDeleteMarker(version),
             None => IncomingVersion::DeleteMarker(id),
             // The destination already has this version, so update only its tags and locks, and transfer no data.
-            Some((mut object, _)) if existing_version.is_some() => {
-                // Storage format 13 does not record who placed a legal hold, so an existing hold is never removed.
-                object.attributes.has_legal_hold |= !tracks_legal_hold_owner
-                    && existing_version
-                        .and_then(StoredVersion::into_object)
-                        .is_some_and(|existing| existing.attributes.has_legal_hold);
+            Some((object, _)) if existing_version.is_some() => {
                 let object = Object { layout: Layout::Segments(Vec::new()), encryption: None, ..object };
                 make_version(format::encode(&object).into(), None)
             }

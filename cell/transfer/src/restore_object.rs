@@ -10,7 +10,7 @@ use bulkhead_cell_index::{
     bucket_import,
     command::Rejection,
     encryption::EncryptionKeyKind,
-    format::{self, V14, V15},
+    format,
     manifest::Run,
     named_key::KeyState,
     record::{BlobId, Layout, Object, Segment},
@@ -89,8 +89,7 @@ impl TransferService {
         account: AccountId,
         request: RestoreObject,
     ) -> Result<RestoreObjectOutcome, TransferError> {
-        let can_share_blobs = self.node.index.replica().format_version() >= V14;
-        self.restore_if_selected(account, request, LockHandling::Discard, can_share_blobs).await
+        self.restore_if_selected(account, request, LockHandling::Discard).await
     }
 
     /// If the object is from a signed chain, restores it only if the job's scan has selected it, and counts it there.
@@ -99,7 +98,6 @@ impl TransferService {
         account: AccountId,
         mut request: RestoreObject,
         lock_handling: LockHandling,
-        can_share_blobs: bool,
     ) -> Result<RestoreObjectOutcome, TransferError> {
         let scan = self.scan_of_job(account)?;
         let signature = request.signature.unwrap_or_default();
@@ -107,7 +105,7 @@ impl TransferService {
             request.verify_cursor = scan.lock().verify_cursor(signature)?;
         }
 
-        let outcome = self.restore_with_options(account, request, lock_handling, can_share_blobs).await?;
+        let outcome = self.restore_with_options(account, request, lock_handling).await?;
         if let Some(scan) = scan {
             scan.lock().record_outcome(signature, &outcome);
         }
@@ -132,16 +130,11 @@ impl TransferService {
         request: RestoreObject,
     ) -> Result<RestoreObjectOutcome, TransferError> {
         self.check_lock_support(account, &request.bucket).await?;
-        self.restore_if_selected(account, request, LockHandling::Preserve, true).await
+        self.restore_if_selected(account, request, LockHandling::Preserve).await
     }
 
     async fn check_lock_support(&self, account: AccountId, name: &str) -> Result<(), TransferError> {
         let view = self.view_if_account_is_served(account).await?;
-        if self.node.index.replica().format_version() < V15 {
-            let message = format!("restoring locks needs index format {V15}; finish upgrading the cell");
-            return Err(TransferFailure::Permanent(message).into());
-        }
-
         let bucket = view.bucket(name)?.filter(|bucket| bucket.owner == account).ok_or(Rejection::NoSuchBucket)?;
         if bucket.mode.object_lock.is_none() {
             let message =
@@ -156,7 +149,6 @@ impl TransferService {
         account: AccountId,
         request: RestoreObject,
         lock_handling: LockHandling,
-        can_share_blobs: bool,
     ) -> Result<RestoreObjectOutcome, TransferError> {
         let RestoreObject {
             bucket,
@@ -220,9 +212,7 @@ impl TransferService {
         }
 
         let incoming = IncomingObject { bucket: bucket.id, key, object, source_blob_ids, inline_body: body };
-        if let Object { layout: Layout::Segments(segments), encryption: Some(_), .. } = &incoming.object
-            && can_share_blobs
-        {
+        if let Object { layout: Layout::Segments(segments), encryption: Some(_), .. } = &incoming.object {
             let make_version = lock_handling.version_builder_for_shared_blobs(started_at);
             if rekey.is_some() {
                 let receipt =
@@ -296,20 +286,6 @@ impl TransferService {
 
         let new_key = reencryption_key(&view, (&lost_key, &local_key), &EncryptionKeyKind::Account)?;
         Ok((view, Some((lost_key.secret, new_key))))
-    }
-
-    /// Handles the restore call of older control planes, which support neither skipped objects nor verification over
-    /// several calls.
-    pub(super) async fn restore_object_legacy(
-        &self,
-        account: AccountId,
-        request: RestoreObject,
-    ) -> Result<ImportReceipt, TransferError> {
-        match self.restore_with_options(account, request, LockHandling::Discard, false).await? {
-            RestoreObjectOutcome::Storing(receipt) => Ok(receipt),
-            RestoreObjectOutcome::Intact { .. } => Ok(ImportReceipt::Imported(self.status(account).await?)),
-            RestoreObjectOutcome::Skipped(reason) => Err(TransferFailure::Permanent(reason).into()),
-        }
     }
 
     /// Returns the reason, if any, why the object could not be decrypted after a restore. A KMS key that is disabled or

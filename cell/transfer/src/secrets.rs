@@ -29,7 +29,7 @@ const OBJECT_ASSOCIATED_DATA: &[u8] = b"object";
 pub struct TransferKey {
     wrapping_key: Secret,
     encryption_key: CellKey,
-    /// The key for message authentication codes (MACs). `None` for backups and older cells, whose messages have no MAC.
+    /// The key for message authentication codes (MACs). `None` for backups, and for calls that specify no peer cell.
     signing_key: Option<[u8; 32]>,
 }
 

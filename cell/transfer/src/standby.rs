@@ -82,10 +82,6 @@ impl TransferService {
         expected_import_step: u64,
         parameters: PresenceCommandParams,
     ) -> Result<AccountStatus, TransferError> {
-        if self.node.index.replica().format_version() < format::V15 {
-            return Err(TransferError::UnsupportedByOlderNodes);
-        }
-
         let PresenceCommandParams { feed_consumer, first_feed_entry_as_owner: first_served_feed_entry, .. } =
             parameters;
         self.execute_and_get_status(
@@ -100,11 +96,6 @@ impl TransferService {
         account: AccountId,
         copy_start_epoch: Epoch,
     ) -> Result<AccountStatus, TransferError> {
-        // `status` does a linearizable read, so the storage format checked below is current.
-        let status = self.status(account).await?;
-        if self.node.index.replica().format_version() < format::V14 {
-            return Ok(status);
-        }
         self.execute_and_get_status(account, MoveCommand::StartImportSession { account, copy_start_epoch }).await
     }
 

@@ -135,22 +135,21 @@ impl ExportedBlobs {
 }
 
 impl TransferService {
-    /// Authorises a call, and sets `self.transfer_key` to the key for this caller. Returns the call with its backup
-    /// key, if any, decrypted.
+    /// Authorises a call, and sets the keys and terms for this caller.
     pub(super) async fn authorise_call(
         &mut self,
         caller: Caller,
         account: AccountId,
-        call: Call,
-    ) -> Result<Call, TransferError> {
+        call: &Call,
+    ) -> Result<(), TransferError> {
         if let Some(grant) = &caller.grant {
-            if !grant.allows(&call) {
+            if !grant.allows(call) {
                 return Err(TicketError::NotGranted.into());
             }
-            if self.is_ticket_revoked(account, grant, &call).await? {
+            if self.is_ticket_revoked(account, grant, call).await? {
                 return Err(TicketError::Revoked.into());
             }
-            if !self.is_confined_to_account(account, &call).await? {
+            if !self.is_confined_to_account(account, call).await? {
                 return Err(TicketError::NotOwned.into());
             }
             self.ticket_account = Some(account);
@@ -172,7 +171,7 @@ impl TransferService {
         }
 
         self.terms = caller.terms.map(|terms| caller.ticket_key.unseal_terms(account, &terms)).transpose()?;
-        self.authenticate_backup_call(&call)?;
+        self.authenticate_backup_call(call)?;
         let signed_chain_key = self.signed_chain().map(|(secrets_key, _)| secrets_key.clone());
         if let Some(secrets_key) = &signed_chain_key {
             self.chunk_key = Some(ChainKey::new(secrets_key).chunk_key());
@@ -182,21 +181,16 @@ impl TransferService {
         let backup_key = |sealed: &SealedBackupKey| {
             signed_chain_key.clone().map_or_else(|| caller.ticket_key.unseal_backup_key(account, sealed), Ok)
         };
-        if let Call::RestoreObject(request) | Call::ObjectLock(ObjectLockCall::Restore(request)) = &call
+        if let Call::RestoreObject(request) | Call::ObjectLock(ObjectLockCall::Restore(request)) = call
             && let Some(sealed_backup_key) = &request.sealed_backup_key
         {
             self.transfer_key = TransferKey::from_bytes(backup_key(sealed_backup_key)?.0);
         }
 
-        Ok(match call {
-            Call::ExportBackupSealed { feed_consumer, position, committed_position, key } => {
-                Call::ExportBackup { feed_consumer, position, committed_position, key: backup_key(&key)? }
-            }
-            Call::RestoreSealed { start_epoch, step, page, bodies, lost_blobs, key } => {
-                Call::Restore { start_epoch, step, page, bodies, lost_blobs, key: backup_key(&key)? }
-            }
-            call => call,
-        })
+        if let Call::ExportBackupSealed { key, .. } | Call::RestoreSealed { key, .. } = call {
+            self.backup_key = Some(backup_key(key)?);
+        }
+        Ok(())
     }
 
     async fn is_ticket_revoked(

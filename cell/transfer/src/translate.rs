@@ -2,9 +2,7 @@
 //! cell already stores. Translation has no side effects. The page is imported into this cell's copy of an account that
 //! another cell serves. A page identifies each blob by its *origin*, the id under which it was encrypted.
 //!
-//! Since storage format 14, a row can share any [reusable](ReusableBlobs) blob. In earlier formats, an import never
-//! increases the reference count of a blob. A row can then reuse a blob only if the same page replaces or deletes the
-//! row that held it, for example when a version becomes noncurrent or its tags change.
+//! A row can share any [reusable](ReusableBlobs) blob.
 
 use super::{export::TransferPage, origins::ReusableBlobs};
 use bulkhead_cell_index::{
@@ -46,8 +44,8 @@ pub fn new_blob_ids_max(transfer_page: &TransferPage) -> Result<usize, StoreErro
     Ok(count)
 }
 
-/// Translates a page for the copy in `view`, taking new ids from `new_ids`. If `reusable_blobs` is given, the page must
-/// be imported with the command `ImportWithSharedBlobs` or `ImportAtPosition`.
+/// Translates a page for the copy in `view`, taking new ids from `new_ids`. The page must be imported with the
+/// command `ImportWithSharedBlobs` or `ImportAtPosition`.
 ///
 /// # Errors
 /// Fails if the store or the page cannot be read.
@@ -55,7 +53,7 @@ pub fn translate_page(
     view: &dyn StateReader,
     transfer_page: TransferPage,
     new_ids: Vec<BlobId>,
-    reusable_blobs: Option<ReusableBlobs>,
+    reusable_blobs: ReusableBlobs,
 ) -> Result<TranslatedPage, StoreError> {
     translate_with_staged_blobs(view, transfer_page, new_ids, reusable_blobs, BTreeMap::new())
 }
@@ -66,7 +64,7 @@ pub(super) fn translate_with_staged_blobs(
     view: &dyn StateReader,
     transfer_page: TransferPage,
     new_ids: Vec<BlobId>,
-    reusable_blobs: Option<ReusableBlobs>,
+    reusable_blobs: ReusableBlobs,
     staged_blobs: BTreeMap<Blob, BlobId>,
 ) -> Result<TranslatedPage, StoreError> {
     let TransferPage { mut page, source_ids_by_origin } = transfer_page;
@@ -93,7 +91,7 @@ pub(super) fn translate_with_staged_blobs(
 struct Translator<'v> {
     view: &'v dyn StateReader,
     new_ids: Vec<BlobId>,
-    reusable_blobs: Option<ReusableBlobs>,
+    reusable_blobs: ReusableBlobs,
     staged_blobs: BTreeMap<Blob, BlobId>,
     source_ids_by_origin: BTreeMap<BlobId, BlobId>,
     /// Inline bodies, keyed by origin. `translated_bodies` lists them under their new local ids.
@@ -123,17 +121,13 @@ impl Translator<'_> {
             (local_bucket.owner, local_bucket.claim_id)
                 == (bucket_metadata.bucket.owner, bucket_metadata.bucket.claim_id)
         });
-        let can_share_blobs = self.reusable_blobs.is_some();
         let mut replaced_blobs = local_bucket
-            .map(|local_bucket| find_replaced_blobs(self.view, local_bucket.id, rows, can_share_blobs))
+            .map(|local_bucket| find_replaced_blobs(self.view, local_bucket.id, rows))
             .transpose()?
             .unwrap_or_default();
 
-        if let Some(reusable_blobs) = &mut self.reusable_blobs {
-            replaced_blobs
-                .local_ids_by_origin
-                .iter()
-                .for_each(|(origin, local_id)| reusable_blobs.add(*origin, false, *local_id));
+        for (origin, local_id) in replaced_blobs.local_ids_by_origin {
+            self.reusable_blobs.add(origin, false, local_id);
         }
 
         let mut page_uploads: BTreeMap<Bytes, Upload> = BTreeMap::new();
@@ -148,20 +142,17 @@ impl Translator<'_> {
             } else if family == parts::FAMILY {
                 let mut part: Part = format::decode(value)?;
                 let upload = page_uploads
-                    .get_mut(parts::upload_key(key))
+                    .get(parts::upload_key(key))
                     .ok_or_else(|| malformed_page_error("a part was sent without its upload"))?;
-                let origins = upload.encryption.as_mut().map(|encryption| {
-                    if can_share_blobs { &mut part.origin_blob_ids } else { &mut encryption.origin_blob_ids }
-                });
-
-                self.translate_segments(&mut part.segments, origins, &mut replaced_blobs)?;
+                let origins = upload.encryption.is_some().then_some(&mut part.origin_blob_ids);
+                self.translate_segments(&mut part.segments, origins)?;
                 *value = format::encode(&part).into();
             } else if account_scan::is_object_row(family, key)? {
                 let mut object: Object = format::decode(value)?;
                 let origins = object.encryption.as_mut().map(|encryption| &mut encryption.origin_blob_ids);
                 match &mut object.layout {
                     Layout::Inline(blob) => self.translate_inline(blob, object.len, origins)?,
-                    Layout::Segments(segments) => self.translate_segments(segments, origins, &mut replaced_blobs)?,
+                    Layout::Segments(segments) => self.translate_segments(segments, origins)?,
                 }
                 *value = format::encode(&object).into();
             }
@@ -181,11 +172,9 @@ impl Translator<'_> {
         origins: Option<&mut OriginBlobIds>,
     ) -> Result<(), StoreError> {
         let origin = *blob;
-        let reused_id = match (&origins, &self.reusable_blobs) {
-            (Some(_), Some(reusable_blobs)) => {
-                reusable_blobs.get(self.view, Segment { blob: origin, len, chunk_bytes: 0 })?
-            }
-            (None, _) | (_, None) => None,
+        let reused_id = match origins {
+            Some(_) => self.reusable_blobs.get(self.view, Segment { blob: origin, len, chunk_bytes: 0 })?,
+            None => None,
         };
 
         *blob = reused_id.map_or_else(|| self.next_new_id(), Ok)?;
@@ -202,15 +191,10 @@ impl Translator<'_> {
         &mut self,
         segments: &mut [Segment],
         mut origins: Option<&mut OriginBlobIds>,
-        replaced_blobs: &mut ReplacedBlobs,
     ) -> Result<(), StoreError> {
         for segment in segments {
             let origin = segment.blob;
-            let reused_id = match (&origins, &self.reusable_blobs) {
-                (Some(_), Some(reusable_blobs)) => reusable_blobs.get(self.view, *segment)?,
-                (Some(_), None) => replaced_blobs.local_ids_by_origin.remove(&origin),
-                (None, _) => None,
-            };
+            let reused_id = if origins.is_some() { self.reusable_blobs.get(self.view, *segment)? } else { None };
 
             segment.blob = reused_id.map_or_else(|| self.next_new_id(), Ok)?;
             if reused_id.is_none() {
@@ -244,9 +228,7 @@ impl Translator<'_> {
         let Some(origins) = origins else { return };
         // If the local id equals the origin, the blob is in the cell that encrypted it and needs no entry.
         origins.extend((local_id != origin).then_some((local_id, origin)));
-        if let Some(reusable_blobs) = &mut self.reusable_blobs {
-            reusable_blobs.add(origin, is_inline, local_id);
-        }
+        self.reusable_blobs.add(origin, is_inline, local_id);
     }
 
     fn next_new_id(&mut self) -> Result<BlobId, StoreError> {
@@ -260,7 +242,6 @@ fn find_replaced_blobs(
     view: &dyn StateReader,
     bucket: BucketId,
     rows: &[RowChange],
-    can_share_blobs: bool,
 ) -> Result<ReplacedBlobs, StoreError> {
     let mut replaced_blobs = ReplacedBlobs::default();
     for row in rows {
@@ -272,12 +253,11 @@ fn find_replaced_blobs(
                 .origins_by_upload
                 .extend(encryption.map(|encryption| (row.key.clone(), encryption.origin_blob_ids)));
         } else if family == parts::FAMILY {
-            let Some(origins) = replaced_blobs.origins_by_upload.get_mut(parts::upload_key(&row.key)) else { continue };
+            let Some(origins) = replaced_blobs.origins_by_upload.get(parts::upload_key(&row.key)) else { continue };
             let part: Part = format::decode(&value)?;
             for Segment { blob, .. } in part.segments {
-                // If blobs can be shared, keep the blob's entry in the upload's origins, because another part of the
-                // upload may reference the same blob.
-                let upload_origin = if can_share_blobs { origins.get(&blob).copied() } else { origins.remove(&blob) };
+                // Imports in older storage formats recorded the origins of parts in their upload.
+                let upload_origin = origins.get(&blob).copied();
                 replaced_blobs
                     .local_ids_by_origin
                     .insert(part.origin_blob_ids.get(&blob).copied().or(upload_origin).unwrap_or(blob), blob);

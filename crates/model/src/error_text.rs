@@ -1,22 +1,10 @@
 //! Translates error and status messages to codes. No other product code may branch on the wording of a message.
 //!
-//! A message must be translated if it comes from an older build, from a stored record whose format has no field for a
-//! code, or from another program. Older builds also match the constants here, so they must not change.
+//! A message must be translated if it comes from a stored record whose format has no field for a code, from an error
+//! that has no code, or from another program. Other builds also match the constants here, so they must not change.
 
 use serde::{Deserialize, Serialize};
 
-/// The prefix of every error from decoding a message of the transfer protocol, with which cells copy accounts. Older
-/// builds take any such error to mean that the other node does not support the call.
-pub const UNDECODABLE_MESSAGE_PREFIX: &str = "a message of the move cannot be read";
-/// A node's response to a transfer call that it does not know.
-///
-/// The second half is postcard's error for an unknown enum variant. Older builds also send this text for a call with an
-/// invalid value, but not for a truncated call.
-pub const UNKNOWN_CALL_MESSAGE: &str = "a message of the move cannot be read: Serde Deserialization Error";
-/// The text of [`TransferErrorCode::CopyChanged`].
-pub const COPY_CHANGED_MESSAGE: &str = "another transfer has changed the copy";
-/// The text of [`TransferErrorCode::TicketRevoked`].
-pub const TICKET_REVOKED_MESSAGE: &str = "the ticket was revoked because a newer job has begun";
 /// A cell's response to a request that gives an access key a secret from before `account rekey`.
 pub const REVOKED_SECRET_MESSAGE: &str = "A rekey of the account has revoked this secret. Choose a new one.";
 /// A cell's response to a declaration of a secret that somebody has taken out of use.
@@ -46,18 +34,6 @@ pub enum TransferErrorCode {
     TicketRevoked = 3,
     /// No transfer worker runs in the account's allowed regions.
     NoWorker = 4,
-}
-
-impl TransferErrorCode {
-    /// Translates a failure that arrived without a code. Its text may have a prefix, such as the name of the cell.
-    pub fn from_text(text: &str) -> Self {
-        let codes = [
-            (UNKNOWN_CALL_MESSAGE, Self::UnknownCall),
-            (COPY_CHANGED_MESSAGE, Self::CopyChanged),
-            (TICKET_REVOKED_MESSAGE, Self::TicketRevoked),
-        ];
-        codes.into_iter().find(|(suffix, _)| text.ends_with(suffix)).map_or(Self::Other, |(_, code)| code)
-    }
 }
 
 impl From<u8> for TransferErrorCode {
@@ -187,32 +163,6 @@ pub fn is_rocksdb_eio(message: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn failures_of_older_builds_are_translated() {
-        for (text, code) in [
-            ("a message of the move cannot be read: Serde Deserialization Error", TransferErrorCode::UnknownCall),
-            ("another transfer has changed the copy", TransferErrorCode::CopyChanged),
-            ("cell c1: the ticket was revoked because a newer job has begun", TransferErrorCode::TicketRevoked),
-            (
-                "a message of the move cannot be read: Hit the end of buffer, expected more data",
-                TransferErrorCode::Other,
-            ),
-            (
-                "bucket/another transfer has changed the copy: cannot decrypt the object's chunks",
-                TransferErrorCode::Other,
-            ),
-            ("", TransferErrorCode::Other),
-        ] {
-            assert_eq!(TransferErrorCode::from_text(text), code, "{text}");
-        }
-    }
-
-    #[test]
-    fn decoding_failures_keep_the_text_that_older_builds_match() {
-        assert_eq!(UNDECODABLE_MESSAGE_PREFIX, "a message of the move cannot be read");
-        assert!(UNKNOWN_CALL_MESSAGE.starts_with(UNDECODABLE_MESSAGE_PREFIX));
-    }
 
     #[test]
     fn codes_keep_their_numbers_and_unknown_numbers_mean_other() {

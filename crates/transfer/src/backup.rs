@@ -3,7 +3,7 @@
 //! knowing the index format.
 
 use crate::{
-    call::{AccountDigests, Blob, ExportedPage, ImportReceipt, default_if_missing},
+    call::{AccountDigests, Blob, ExportedPage, ImportReceipt},
     signing::PageSignatures,
     ticket::SealedBackupKey,
 };
@@ -47,16 +47,12 @@ pub struct BackupPage {
     /// All blobs that the page references.
     pub blobs: Vec<Blob>,
     pub catalogue: Catalogue,
-    /// The blobs that other pages may also reference. If they are absent, the backup is still correct, but takes more
-    /// space. Older builds neither send nor read this field and the following ones.
-    #[serde(deserialize_with = "default_if_missing")]
+    /// The blobs that other pages may also reference.
     #[serde(rename = "shared")]
     pub shared_blobs: BTreeSet<u128>,
     /// Present in a signed chain, if the page has rows.
-    #[serde(deserialize_with = "default_if_missing")]
     pub signatures: Option<PageSignatures>,
     /// Accompanies `digests` in a signed chain.
-    #[serde(deserialize_with = "default_if_missing")]
     pub backup_signature: Option<u128>,
 }
 
@@ -134,40 +130,14 @@ pub struct RestoreObject {
     /// The `next` value of the previous [`RestoreObjectOutcome::Intact`] response, or 0. Only cells interpret it.
     #[serde(rename = "verified")]
     pub verify_cursor: u64,
-    /// Decrypts [`CatalogueObject::encryption_key`] if the account key has been lost. Older builds neither send nor
-    /// read this field and the following one.
-    #[serde(deserialize_with = "default_if_missing")]
+    /// Decrypts [`CatalogueObject::encryption_key`] if the account key has been lost.
     #[serde(rename = "secrets")]
     pub sealed_backup_key: Option<SealedBackupKey>,
     /// Present if the object is from a signed chain.
-    #[serde(deserialize_with = "default_if_missing")]
     pub signature: Option<u128>,
 }
 
-impl RestoreObject {
-    /// Converts the fields of [`Call::LegacyRestoreObject`](crate::call::Call::LegacyRestoreObject).
-    pub fn from_legacy_call(
-        bucket: String,
-        key: String,
-        object: CatalogueObject,
-        inline_body: Option<Bytes>,
-        started_at: Timestamp,
-    ) -> Self {
-        Self {
-            bucket,
-            key,
-            object,
-            inline_body,
-            started_at,
-            verify_cursor: 0,
-            sealed_backup_key: None,
-            signature: None,
-        }
-    }
-}
-
-/// Calls that restore objects with their Object Lock settings (retention periods and legal holds). They are separate
-/// calls because an older build would ignore an additional field in [`RestoreObject`] and silently drop the locks.
+/// Calls that restore objects with their Object Lock settings (retention periods and legal holds).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ObjectLockCall {
     /// Fails unless the cell can restore locks into this bucket.
@@ -201,22 +171,4 @@ pub fn format_blob_id(id: u128) -> String {
 
 pub fn parse_blob_id(text: &str) -> Option<u128> {
     u128::from_str_radix(text, 16).ok()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::call::{decode, encode};
-
-    #[test]
-    fn pages_with_and_without_shared_blobs_are_compatible() {
-        let exported = ExportedPage { page: None, position: Bytes::new(), is_last: true, is_busy: false };
-        let legacy_page =
-            (exported, None::<AccountDigests>, vec![(1_u128, Bytes::new())], Vec::<Blob>::new(), Catalogue::default());
-        let page: BackupPage = decode(&encode(&legacy_page)).expect("a page without the last field");
-        assert!(page.shared_blobs.is_empty());
-        let page = BackupPage { shared_blobs: [7].into(), ..page };
-        assert_eq!(decode(&encode(&page)), Ok(legacy_page));
-        assert_eq!(decode(&encode(&page)), Ok(page));
-    }
 }

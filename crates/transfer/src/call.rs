@@ -12,14 +12,10 @@
 
 use crate::{
     AccountPresence, PresenceCommand,
-    backup::{BackupKey, CatalogueObject},
     copy_deletion::DiscardProof,
     limits::{CONCURRENT_CHUNK_BYTES, CONCURRENT_CHUNKS},
 };
-use bulkhead_model::{
-    AccessKeyId, AccountId, CellId, ClaimId, Epoch, Timestamp, api::cell::StoredAccount,
-    error_text::UNDECODABLE_MESSAGE_PREFIX,
-};
+use bulkhead_model::{AccessKeyId, AccountId, CellId, ClaimId, Epoch, Timestamp, api::cell::StoredAccount};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use std::collections::BTreeMap;
@@ -39,11 +35,15 @@ pub fn feed_consumer_cell(feed_consumer: &str) -> Option<CellId> {
     feed_consumer.strip_prefix("copy in ")?.parse().ok()
 }
 
+/// A type without values. A variant of this type reserves the number of a call that no supported build sends.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Retired {}
+
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Call {
     /// Returns [`AccountStatus`].
     Status,
-    /// Changes the account's [`AccountPresence`], its state in this cell. Returns [`AccountStatus`].
+    /// Only release 0.1.0 sends this. Use `ChangePresenceWithProof`.
     #[serde(rename = "Order")]
     ChangePresence(PresenceCommand, PresenceCommandParams),
     /// Starts retaining the account's change feed for a consumer, unless it is already retained.
@@ -60,19 +60,13 @@ pub enum Call {
     /// Continues computing the digests of the account's buckets. Returns whether all digests are complete.
     #[serde(rename = "Sum")]
     AdvanceDigests,
-    /// Returns [`ExportedPage`]: the next page for a copy at this position.
+    /// Only release 0.1.0 sends this. Use `ExportPages`.
     Export {
         #[serde(rename = "follower")]
         feed_consumer: String,
         position: Bytes,
     },
-    /// Imports a page into the copy as import step `step`. Returns [`ImportReceipt`].
-    Import {
-        #[serde(rename = "began")]
-        start_epoch: Epoch,
-        step: u64,
-        page: Bytes,
-    },
+    RetiredImport(Retired),
     /// Returns the [`Chunk`] of a blob that has this index and length. In a signed backup, its signature follows.
     ReadChunk {
         blob: u128,
@@ -111,13 +105,7 @@ pub enum Call {
     /// Returns [`AccountDigests`].
     #[serde(rename = "Prove")]
     GetDigests,
-    /// Reads the data of the next batch of objects and parts, to check that it is readable. Returns the next position
-    /// (`None` at the end) and the number of bytes read.
-    #[serde(rename = "Inspect")]
-    CheckReadable {
-        from: Option<Bytes>,
-    },
-    // The following calls require version 13 of the cell's index format.
+    RetiredCheckReadable(Retired),
     /// Like `AddFeedConsumer`, but the consumer never expires. Adding a backup's consumer (see
     /// [`crate::backup::feed_consumer_name`]) removes the consumers of earlier backups.
     #[serde(rename = "Pin")]
@@ -125,13 +113,13 @@ pub enum Call {
         #[serde(rename = "follower")]
         feed_consumer: String,
     },
-    /// Deletes the copy if it is at this import step. A new copy may start at the same epoch. Returns
-    /// [`AccountStatus`].
+    /// Only release 0.1.0 sends this. Use `DeleteCopyWithProof`.
     #[serde(rename = "Forget")]
     DeleteCopy {
         step: u64,
     },
-    /// Like `Export`, but also returns the digests if the page is the last: `(ExportedPage, Option<AccountDigests>)`.
+    /// Returns the next page for a copy at this position, and the digests if the page is the last:
+    /// `(ExportedPage, Option<AccountDigests>)`.
     #[serde(rename = "ExportProven")]
     ExportWithDigests {
         #[serde(rename = "follower")]
@@ -161,45 +149,15 @@ pub enum Call {
     ListUnsentChanges {
         position: Bytes,
     },
-    /// Exports the next page of a backup. Returns [`crate::backup::BackupPage`]. The change feed retains the entries
-    /// after `committed_position`.
-    #[serde(rename = "Back")]
-    ExportBackup {
-        #[serde(rename = "follower")]
-        feed_consumer: String,
-        position: Bytes,
-        #[serde(rename = "stored")]
-        committed_position: Bytes,
-        key: BackupKey,
-    },
-    /// Like `Import`, for a page of a backup. Rows that reference one of `lost_blobs` are skipped.
-    Restore {
-        #[serde(rename = "began")]
-        start_epoch: Epoch,
-        step: u64,
-        page: Bytes,
-        bodies: Vec<(u128, Bytes)>,
-        #[serde(rename = "lost")]
-        lost_blobs: Vec<u128>,
-        key: BackupKey,
-    },
-    /// Makes an object from a backup the current version, unless its key was written at `restore_started_at` or later.
-    /// Returns [`ImportReceipt`].
-    #[serde(rename = "PutBack")]
-    LegacyRestoreObject {
-        bucket: String,
-        key: String,
-        object: Box<CatalogueObject>,
-        body: Option<Bytes>,
-        #[serde(rename = "began")]
-        restore_started_at: Timestamp,
-    },
+    RetiredExportBackup(Retired),
+    RetiredRestore(Retired),
+    RetiredRestoreObject(Retired),
     /// Stores the region that appears in the ARNs of the account's KMS keys, so that a move does not change the ARNs.
     /// `AddPermanentFeedConsumer` also does this.
     #[serde(rename = "KeepRegion")]
     RecordKeyRegion,
     /// Returns the account's non-empty [`crate::replication::ReplicationQueue`]s. If the call is made for
-    /// [`AccountId::PROBE`], or the cell runs an older build, returns the queues of all accounts.
+    /// [`AccountId::PROBE`], returns the queues of all accounts.
     #[serde(rename = "Queues")]
     ListReplicationQueues,
     /// Returns the next versions in a replication queue, each as a [`crate::replication::QueuedVersion`].
@@ -218,8 +176,7 @@ pub enum Call {
     RecordReplicationOutcomes {
         bucket: u64,
         versions: Vec<crate::replication::VersionReplicationOutcome>,
-        /// The receipts that the destination cells issued for these versions. Older builds ignore this field.
-        #[serde(deserialize_with = "default_if_missing")]
+        /// The receipts that the destination cells issued for these versions.
         receipts: std::collections::BTreeSet<u128>,
     },
     /// Transfers the account's undo log.
@@ -234,10 +191,10 @@ pub enum Call {
         #[serde(rename = "terms")]
         params: PresenceCommandParams,
     },
-    /// Replaces `LegacyRestoreObject`. Returns [`crate::backup::RestoreObjectOutcome`].
+    /// Returns [`crate::backup::RestoreObjectOutcome`].
     RestoreObject(Box<crate::backup::RestoreObject>),
-    /// Like `ChangePresence`, with the proof that is required to delete a copy. From version 14 of the index format on,
-    /// `ChangePresence` and `DeleteCopy` delete only copies that are incomplete or were restored from a backup.
+    /// Changes the account's [`AccountPresence`], its state in this cell. The proof matters only if the change deletes
+    /// a copy. Returns [`AccountStatus`].
     #[serde(rename = "ProvenOrder")]
     ChangePresenceWithProof {
         #[serde(rename = "order")]
@@ -246,7 +203,8 @@ pub enum Call {
         params: PresenceCommandParams,
         proof: DiscardProof,
     },
-    /// Like `DeleteCopy`, with the proof required to delete a copy.
+    /// Deletes the copy if it is at this import step. A new copy may start at the same epoch. Returns
+    /// [`AccountStatus`].
     #[serde(rename = "ProvenForget")]
     DeleteCopyWithProof {
         step: u64,
@@ -270,7 +228,8 @@ pub enum Call {
     AwaitEndpointUploads {
         epoch: Epoch,
     },
-    /// Like `ExportBackup`, but the backup key is sealed (encrypted for the cell), so that the caller cannot read it.
+    /// Exports the next page of a backup. Returns [`crate::backup::BackupPage`]. The change feed retains the entries
+    /// after `committed_position`. The key is sealed (encrypted for the cell), so that the caller cannot read it.
     #[serde(rename = "BackSealed")]
     ExportBackupSealed {
         #[serde(rename = "follower")]
@@ -280,7 +239,8 @@ pub enum Call {
         committed_position: Bytes,
         key: crate::ticket::SealedBackupKey,
     },
-    /// Like `Restore`, but the backup key is sealed as in `ExportBackupSealed`.
+    /// Imports a page of an unsigned backup into the copy as import step `step`. Rows that reference one of
+    /// `lost_blobs` are skipped. Returns [`ImportReceipt`].
     RestoreSealed {
         #[serde(rename = "began")]
         start_epoch: Epoch,
@@ -318,7 +278,7 @@ pub enum Call {
     },
     #[serde(rename = "Locks")]
     ObjectLock(crate::backup::ObjectLockCall),
-    /// Like `Restore`, for a page of a signed chain. The key is in the job's [terms](crate::terms).
+    /// Like `RestoreSealed`, for a page of a signed chain. The key is in the job's [terms](crate::terms).
     RestoreSigned {
         start_epoch: Epoch,
         step: u64,
@@ -331,70 +291,6 @@ pub enum Call {
         feed_consumer: String,
         position: Bytes,
     },
-}
-
-impl Call {
-    /// Whether every build that supports moves knows this call. The other calls were added with standbys and backups.
-    pub fn is_basic_move_call(&self) -> bool {
-        match self {
-            Self::Status
-            | Self::ChangePresence(..)
-            | Self::AddFeedConsumer { .. }
-            | Self::RemoveFeedConsumer { .. }
-            | Self::AdvanceDigests
-            | Self::Export { .. }
-            | Self::Import { .. }
-            | Self::ReadChunk { .. }
-            | Self::WriteChunk { .. }
-            | Self::CommitImport { .. }
-            | Self::ExportPages(_)
-            | Self::StageBlobs(_)
-            | Self::ImportPages(_)
-            | Self::ExportSample
-            | Self::VerifySample { .. }
-            | Self::AwaitUploads { .. }
-            | Self::AwaitEndpointUploads { .. }
-            | Self::GetDigests
-            // `UndoCall::Status` reports whether the cell can transfer undo logs.
-            | Self::Undo(_)
-            | Self::ChangePresenceWithProof { .. }
-            | Self::DeleteCopyWithProof { .. }
-            | Self::IsCopyIncompleteOrRestored
-            | Self::BeginImportSession { .. }
-            | Self::Damage(crate::damage::DamageCall::CheckReadable { .. })
-            | Self::CheckReadable { .. } => true,
-            Self::AddPermanentFeedConsumer { .. }
-            | Self::DeleteCopy { .. }
-            | Self::ChangeSource { .. }
-            | Self::ExportWithDigests { .. }
-            | Self::GetLag { .. }
-            | Self::WriteAndReadCanary(_)
-            | Self::Damage(_)
-            | Self::GetInventory
-            | Self::DeleteFromCopy { .. }
-            | Self::ListUnsentChanges { .. }
-            | Self::UnsentWrite(_)
-            | Self::ExportBackup { .. }
-            | Self::Restore { .. }
-            | Self::ExportBackupSealed { .. }
-            | Self::RestoreSealed { .. }
-            | Self::RestoreSigned { .. }
-            | Self::Scan(_)
-            | Self::CheckExport { .. }
-            | Self::LegacyRestoreObject { .. }
-            | Self::RestoreObject(_)
-            | Self::ObjectLock(_)
-            | Self::RecordKeyRegion
-            | Self::ListReplicationQueues
-            | Self::BeginReplication
-            | Self::ReplicationSources { .. }
-            | Self::ReadQueue { .. }
-            | Self::StoreReplica { .. }
-            | Self::ReadFlattened { .. }
-            | Self::ActivateOutdated { .. }
-            | Self::RecordReplicationOutcomes { .. } => false,
-        }
-    }
 }
 
 /// How far a copy is behind its source.
@@ -613,20 +509,11 @@ pub fn encode(message: &impl Serialize) -> Bytes {
     postcard::to_vec(message).expect("serializing plain data into a vector cannot fail").into()
 }
 
-/// Decodes a trailing field that older builds do not send, or returns its default. Postcard reports a missing field as
-/// an error.
-pub(crate) fn default_if_missing<'de, D: serde::Deserializer<'de>, T: Deserialize<'de> + Default>(
-    deserializer: D,
-) -> Result<T, D::Error> {
-    T::deserialize(deserializer).or_else(|_| Ok(T::default()))
-}
-
 /// Decodes a postcard message.
 ///
 /// # Errors
 /// Fails if the bytes are not a valid message of this type, for example because they come from a newer build.
 pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, TransferFailure> {
-    postcard::from_bytes(bytes).map_err(|error| {
-        TransferFailure::Permanent(format!("{UNDECODABLE_MESSAGE_PREFIX} because it is malformed: {error:?}"))
-    })
+    postcard::from_bytes(bytes)
+        .map_err(|error| TransferFailure::Permanent(format!("a transfer message is malformed: {error:?}")))
 }

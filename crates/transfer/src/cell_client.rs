@@ -3,15 +3,15 @@
 use crate::{
     PresenceCommand,
     call::{self, AccountStatus, Call, Chunk, PresenceCommandParams, TransferFailure},
-    damage::{LOST_CHUNKS_PATH, LostChunk},
+    copy_deletion::DiscardProof,
     limits::{CALL_TIMEOUT, MESSAGE_BYTES_MAX, SHORT_CALL_TIMEOUT},
     response::{self, FailureWithCode},
     terms::TERMS_HEADER,
     ticket::{EXPELLED_NODE_HEADER, PEER_KEY_HEADER, PublicKey, SealedTerms, Ticket},
 };
-use bulkhead_model::{AccountId, CellId, Epoch, NodeId, api::cell::UndoLogStatus, error_text::TransferErrorCode};
+use bulkhead_model::{AccountId, CellId, Epoch, NodeId};
 use bulkhead_service::{
-    client::{Client, FailoverClient, full_body},
+    client::{Client, full_body},
     fail_point::FailPoint,
 };
 use futures::{TryFutureExt as _, future::join_all};
@@ -125,64 +125,38 @@ impl CellClient {
         Ok(self.call_any_node(&Call::Status, SHORT_CALL_TIMEOUT).await?)
     }
 
+    /// Changes the account's presence. The cell deletes a copy for this only if it is incomplete or restored.
     pub async fn change_presence(
         &self,
         presence_command: PresenceCommand,
         params: PresenceCommandParams,
     ) -> Result<AccountStatus, TransferFailure> {
-        Ok(self.call_any_node(&Call::ChangePresence(presence_command, params), SHORT_CALL_TIMEOUT).await?)
+        let call =
+            Call::ChangePresenceWithProof { presence_command, params, proof: DiscardProof::IncompleteOrRestored };
+        Ok(self.call_any_node(&call, SHORT_CALL_TIMEOUT).await?)
     }
 
     /// Makes the cell serve the account from a copy that may be missing changes, such as a restored backup or the
     /// standby of a lost cell. In the same step, the cell pauses the account's lifecycle rules and restarts the waiting
-    /// periods of its pending KMS key deletions. A cell with nodes of an older build only activates the copy.
+    /// periods of its pending KMS key deletions.
     pub async fn activate_outdated_copy(
         &self,
         start_epoch: Epoch,
         epoch: Epoch,
         params: PresenceCommandParams,
     ) -> Result<AccountStatus, TransferFailure> {
-        let call = Call::ActivateOutdated { start_epoch, epoch, params: params.clone() };
-        match none_if_unsupported(self.call_any_node(&call, SHORT_CALL_TIMEOUT).await)? {
-            Some(status) => Ok(status),
-            None => self.change_presence(PresenceCommand::Activate { start_epoch, epoch }, params).await,
-        }
+        Ok(self.call_any_node(&Call::ActivateOutdated { start_epoch, epoch, params }, SHORT_CALL_TIMEOUT).await?)
     }
 
     /// Sends [`Call::BeginReplication`], which revokes the tickets of earlier replication jobs, and returns the number
-    /// of the next job. Returns `None` if the node does not know the call, and so has revoked nothing.
-    pub async fn begin_replication(&self) -> Result<Option<u64>, TransferFailure> {
-        none_if_unsupported(self.call_any_node(&Call::BeginReplication, SHORT_CALL_TIMEOUT).await)
+    /// of the next job.
+    pub async fn begin_replication(&self) -> Result<u64, TransferFailure> {
+        Ok(self.call_any_node(&Call::BeginReplication, SHORT_CALL_TIMEOUT).await?)
     }
 
     /// Reads the chunk of a blob that has this index and length.
     pub async fn read_chunk(&self, blob: u128, (index, len): (u32, u32)) -> Result<Chunk, TransferFailure> {
         self.call(&Call::ReadChunk { blob, index, len }).await
-    }
-
-    /// The status of the account's undo log, as reported by the admin API. `None` if the cell does not serve the
-    /// account, or its build has no undo logs.
-    pub(crate) async fn undo_log_status(&self) -> Result<Option<UndoLogStatus>, TransferFailure> {
-        let failover_client = FailoverClient::new(self.client.clone(), &self.node_addresses);
-        let path = format!("/admin/v1/accounts/{}/undo-log", self.account);
-        match failover_client.call_json(Method::GET, &path, None::<&()>, SHORT_CALL_TIMEOUT).await {
-            Ok(log) => Ok(Some(log)),
-            Err(error) if error.status() == Some(StatusCode::NOT_FOUND) => Ok(None),
-            Err(error) => Err(TransferFailure::Transient(error.to_string()).in_cell(&self.cell)),
-        }
-    }
-
-    /// Returns the account's lost chunks (those without an intact copy in the cell) according to the node that
-    /// responded last. Returns an empty list for builds without this call, because their reads and exports never skip a
-    /// lost chunk.
-    pub(crate) async fn lost_chunks(&self) -> Result<Vec<LostChunk>, TransferFailure> {
-        let node = self.node_addresses[self.current_node_index.load(Ordering::Relaxed) % self.node_addresses.len()];
-        match self.client.call_json::<(), Vec<LostChunk>>(Method::GET, node, LOST_CHUNKS_PATH, None, CALL_TIMEOUT).await
-        {
-            Ok(chunks) => Ok(chunks.into_iter().filter(|chunk| chunk.object.account_id == self.account).collect()),
-            Err(error) if error.status() == Some(StatusCode::NOT_FOUND) => Ok(Vec::new()),
-            Err(error) => Err(TransferFailure::Transient(error.to_string()).in_cell(&self.cell)),
-        }
     }
 
     /// Tries the nodes in turn, each at most once, until one responds.
@@ -193,11 +167,6 @@ impl CellClient {
     /// Like [`Self::call`], for callers that act on the cause of a failure.
     pub async fn call_with_error_code<A: DeserializeOwned>(&self, call: &Call) -> Result<A, FailureWithCode> {
         self.call_any_node(call, CALL_TIMEOUT).await
-    }
-
-    /// Like [`Self::call`], but returns `None` if the node's build does not have the call.
-    pub async fn call_if_supported<A: DeserializeOwned>(&self, call: &Call) -> Result<Option<A>, TransferFailure> {
-        none_if_unsupported(self.call_with_error_code(call).await)
     }
 
     /// Calls only the node that responded last.
@@ -280,10 +249,6 @@ impl CellClient {
                     Err(TransferFailure::Transient(format!("the answer of {address} cannot be decoded: {error:?}"))
                         .into())
                 }),
-                StatusCode::NOT_FOUND => {
-                    Err(TransferFailure::Permanent("the cell's build does not support moves; upgrade its nodes".into())
-                        .into())
-                }
                 status => {
                     Err(TransferFailure::Transient(format!("{status}: {}", String::from_utf8_lossy(response.body())))
                         .into())
@@ -294,12 +259,5 @@ impl CellClient {
         attempt
             .await
             .map_err(|FailureWithCode { code, failure }| FailureWithCode { code, failure: failure.in_cell(&self.cell) })
-    }
-}
-
-fn none_if_unsupported<A>(response: Result<A, FailureWithCode>) -> Result<Option<A>, TransferFailure> {
-    match response {
-        Err(FailureWithCode { code: TransferErrorCode::UnknownCall, .. }) => Ok(None),
-        response => Ok(Some(response?)),
     }
 }

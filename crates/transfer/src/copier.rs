@@ -148,7 +148,7 @@ impl Copier<'_> {
             // Find a responsive node first. Status calls have a short timeout, so they skip a hung node quickly.
             source.status().await?;
             self.copy_status = Some(import_session.copy_status_if_current(target, None).await?);
-            self.undo_copier.prepare(source, target).await?;
+            self.undo_copier.read_position(target).await?;
         }
 
         // Pause for busy cells only during the initial copy. Afterwards, pauses could keep the copy from ever catching

@@ -75,8 +75,7 @@ impl ReadabilityCheck {
         let epoch = served_epoch(serving_cell).await?;
         let serving_cell_and_epoch = Some((serving_cell.cell.clone(), epoch));
         if self.serving_cell_and_epoch != serving_cell_and_epoch {
-            // If the cell with the copy cannot respond to this call, for example because it runs an older build, its
-            // copy is assumed to be complete.
+            // If the cell with the copy does not respond to this call, its copy is assumed to be complete.
             if copy.call(&Call::IsCopyIncompleteOrRestored).await == Ok(true) {
                 return Ok(Some(DiscardProof::IncompleteOrRestored));
             }
@@ -156,41 +155,17 @@ pub async fn delete_copy_up_to_epoch(
     proof: DiscardProof,
 ) -> Result<(), TransferFailure> {
     let presence_command = PresenceCommand::Discard { start_epoch };
-    let call_with_proof =
-        Call::ChangePresenceWithProof { presence_command, params: PresenceCommandParams::default(), proof };
-    send_with_fallback(
-        copy,
-        &call_with_proof,
-        &Call::ChangePresence(presence_command, PresenceCommandParams::default()),
-    )
-    .await
-    .map(drop)
+    let call = Call::ChangePresenceWithProof { presence_command, params: PresenceCommandParams::default(), proof };
+    copy.call::<AccountStatus>(&call).await.map(drop)
 }
 
 /// Deletes any copy that the cell has. A new copy can start at the same epoch.
 pub async fn delete_any_copy(copy: &CellClient, proof: DiscardProof) -> Result<(), TransferFailure> {
     let step = copy.status().await?.import_step;
-    match send_with_fallback(copy, &Call::DeleteCopyWithProof { step, proof }, &Call::DeleteCopy { step })
-        .await?
-        .presence
-    {
+    match copy.call::<AccountStatus>(&Call::DeleteCopyWithProof { step, proof }).await?.presence {
         AccountPresence::Copy { .. } => {
             Err(TransferFailure::Transient("the copy is still being written".into()).in_cell(&copy.cell))
         }
         AccountPresence::Absent { .. } | AccountPresence::Serving { .. } | AccountPresence::Fenced { .. } => Ok(()),
-    }
-}
-
-/// Sends `call_with_proof`, and falls back to `legacy_call`, the only one that cells with an index format version below
-/// 14 support. Newer cells treat `legacy_call` as [`DiscardProof::IncompleteOrRestored`], so the fallback cannot
-/// override their rejection.
-async fn send_with_fallback(
-    copy: &CellClient,
-    call_with_proof: &Call,
-    legacy_call: &Call,
-) -> Result<AccountStatus, TransferFailure> {
-    match copy.call(call_with_proof).await {
-        Ok(status) => Ok(status),
-        Err(_) => copy.call(legacy_call).await,
     }
 }

@@ -73,7 +73,8 @@ pub enum DamageCall {
     /// Returns whether [`Self::Read`] would return the chunk.
     #[serde(rename = "Has")]
     HasChunk(PortableChunkName),
-    /// Like [`Call::CheckReadable`](crate::call::Call::CheckReadable), but returns a [`ReadCheckResult`].
+    /// Reads the data of the next batch of objects and parts, to check that it is readable. Returns
+    /// [`ReadCheckResult`].
     #[serde(rename = "Inspect")]
     CheckReadable { from: Option<Bytes> },
     /// Decrypts the next batch of data in this cell's copy of the account, and verifies its checksums. Returns the next
@@ -110,7 +111,8 @@ pub struct ReadCheckResult {
 }
 
 impl Chunk {
-    /// A placeholder for an unrecoverable chunk. Its checksum is deliberately wrong, so that older builds reject it.
+    /// A placeholder for an unrecoverable chunk. Its checksum is deliberately wrong, so that it is never stored as
+    /// data.
     pub fn unrecoverable_placeholder() -> Self {
         Self { bytes: Bytes::new(), checksum: 0 }
     }

@@ -28,17 +28,12 @@ impl ImportSession {
         Self { start_epoch, session_number: status.import_step >> IMPORT_SESSION_STEP_BITS }
     }
 
-    /// Starts a new session for the copy that was started at `start_epoch`, which stops all earlier jobs. A cell with
-    /// an index format version below 14 keeps its current session. That is safe, because worker processes cannot call
-    /// such a cell.
+    /// Starts a new session for the copy that was started at `start_epoch`, which stops all earlier jobs.
     ///
     /// # Errors
     /// Fails if the cell does not confirm the call.
     pub async fn begin(copy: &CellClient, start_epoch: Epoch) -> Result<Self, TransferFailure> {
-        let status = match copy.call_if_supported(&Call::BeginImportSession { start_epoch }).await? {
-            Some(status) => status,
-            None => copy.status().await?,
-        };
+        let status = copy.call(&Call::BeginImportSession { start_epoch }).await?;
         Ok(Self::from_status(start_epoch, &status))
     }
 

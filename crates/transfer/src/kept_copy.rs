@@ -42,21 +42,7 @@ pub async fn verify_next_batch(
     throttle: &Throttle,
 ) -> Result<ReadCheckResult, TransferFailure> {
     let started_at = throttle.clock.now();
-    let read_check = match serving_cell
-        .call_if_supported(&Call::Damage(DamageCall::CheckReadable { from: from.clone() }))
-        .await?
-    {
-        Some(read_check) => read_check,
-        // Older builds skip unrecoverable chunks without reporting them. Use the cell's list of lost chunks instead,
-        // which includes all of them.
-        None => {
-            let (next, bytes) = serving_cell.call(&Call::CheckReadable { from }).await?;
-            let lost_chunks =
-                serving_cell.lost_chunks().await?.into_iter().map(|chunk| (chunk.id, chunk.portable_name)).collect();
-            ReadCheckResult { next, bytes, unrecoverable_chunks: lost_chunks }
-        }
-    };
-
+    let read_check: ReadCheckResult = serving_cell.call(&Call::Damage(DamageCall::CheckReadable { from })).await?;
     tokio::time::sleep_until(started_at + throttle.transfer_time(read_check.bytes)).await;
     Ok(read_check)
 }

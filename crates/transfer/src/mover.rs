@@ -281,7 +281,7 @@ impl Mover {
         {
             match reply {
                 Ok(is_uploading) => has_uploads |= is_uploading,
-                // The node is down or has an older build. Continue, because the fence is safe without this wait.
+                // The node is down. Continue, because the fence is safe without this wait.
                 Err(error) => tracing::debug!(%error, "a node did not wait for uploads through its endpoint"),
             }
         }

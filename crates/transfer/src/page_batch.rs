@@ -23,6 +23,13 @@ pub struct ExportPages {
     pub blob_bytes_max: u64,
 }
 
+impl ExportPages {
+    /// Asks for one page after `position`, which the target has committed.
+    pub fn single_page(feed_consumer: String, position: Bytes) -> Self {
+        Self { feed_consumer, committed_position: position.clone(), position, pages_max: 1, blob_bytes_max: u64::MAX }
+    }
+}
+
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PageBatch {
     /// Never empty.

@@ -20,8 +20,7 @@ pub fn sources_digest(sources: &ReplicationSources) -> u64 {
 }
 
 /// Lists a cell's accounts that have replication rules or queued versions. `cell` must be a client for the reserved id
-/// [`AccountId::PROBE`], which here stands for all accounts. An older build lists only accounts with queued versions,
-/// and no destinations.
+/// [`AccountId::PROBE`], which here stands for all accounts.
 ///
 /// # Errors
 /// Fails if a call to the cell fails.
@@ -29,14 +28,11 @@ pub async fn list_sources(cell: &CellClient) -> Result<ReplicationSources, Trans
     let mut sources = ReplicationSources::new();
     loop {
         let after = sources.keys().next_back().copied();
-        match cell.call_if_supported::<ReplicationSources>(&Call::ReplicationSources { after }).await? {
-            None => {
-                let queues: Vec<ReplicationQueue> = cell.call(&Call::ListReplicationQueues).await?;
-                return Ok(queues.into_iter().map(|queue| (queue.account, BTreeSet::new())).collect());
-            }
-            Some(page) if page.keys().next_back().copied() <= after => return Ok(sources),
-            Some(page) => sources.extend(page),
+        let page: ReplicationSources = cell.call(&Call::ReplicationSources { after }).await?;
+        if page.keys().next_back().copied() <= after {
+            return Ok(sources);
         }
+        sources.extend(page);
     }
 }
 
@@ -80,12 +76,11 @@ pub enum ReplicationOutcome {
     Dropped,
 }
 
-/// The response to [`Call::StoreReplica`] or [`Call::CommitImport`]. Older builds send and read only its first field.
+/// The response to [`Call::StoreReplica`] or [`Call::CommitImport`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WithReceipt<T> {
     pub response: T,
     /// Proves to the source that the replica is stored. Only the source and the destination can compute it.
-    #[serde(deserialize_with = "call::default_if_missing")]
     pub receipt: Option<u128>,
 }
 

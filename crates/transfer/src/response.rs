@@ -1,10 +1,10 @@
 //! The responses to calls, and the error codes in them.
 //!
 //! A response is a `Result<_, TransferFailure>` in postcard. A failure is followed by one byte with its
-//! [`TransferErrorCode`]. Older builds neither send nor read that byte.
+//! [`TransferErrorCode`].
 
 use crate::call::{self, Call, TransferFailure};
-use bulkhead_model::error_text::{TransferErrorCode, UNKNOWN_CALL_MESSAGE};
+use bulkhead_model::error_text::TransferErrorCode;
 use bytes::Bytes;
 use postcard::{DeserializerError, UnexpectedEnd};
 use serde::{Serialize, de::DeserializeOwned};
@@ -25,7 +25,8 @@ pub struct FailureWithCode {
 
 impl FailureWithCode {
     pub fn unknown_call() -> Self {
-        Self { code: TransferErrorCode::UnknownCall, failure: TransferFailure::Permanent(UNKNOWN_CALL_MESSAGE.into()) }
+        let reason = "the node's build does not have this transfer call; check `bulkhead rollout status`";
+        Self { code: TransferErrorCode::UnknownCall, failure: TransferFailure::Permanent(reason.into()) }
     }
 }
 
@@ -67,12 +68,9 @@ pub(crate) fn decode<T: DeserializeOwned>(
     body: &[u8],
 ) -> Result<Result<T, FailureWithCode>, DeserializerError<UnexpectedEnd, Infallible>> {
     let (response, rest) = postcard::take_from_bytes::<Result<T, TransferFailure>>(body)?;
+    let code = rest.first().map_or(TransferErrorCode::Other, |&number| number.into());
 
-    Ok(response.map_err(|failure| {
-        let code =
-            rest.first().map_or_else(|| TransferErrorCode::from_text(&failure.to_string()), |&number| number.into());
-        FailureWithCode { code, failure }
-    }))
+    Ok(response.map_err(|failure| FailureWithCode { code, failure }))
 }
 
 #[cfg(test)]
@@ -88,35 +86,24 @@ mod tests {
         decode::<()>(body).expect("a response").expect_err("a failure").code
     }
 
-    /// The response of an older build to a request that it cannot decode.
-    fn older_build_response(request: &[u8]) -> Bytes {
-        // Older builds use the messages of postcard 1.
-        let error = match postcard::from_bytes::<Call>(request).expect_err("the request cannot be decoded") {
-            DeserializerError::Custom(_) => "Serde Deserialization Error",
-            _ => "Hit the end of buffer, expected more data",
-        };
-        call::encode(&Err::<(), _>(TransferFailure::Permanent(format!(
-            "a message of the move cannot be read: {error}"
-        ))))
-    }
-
-    fn current_build_response(request: &[u8]) -> Bytes {
-        encode(decode_call(request).map(drop))
+    fn error_code_of_request(request: &[u8]) -> TransferErrorCode {
+        decode_error_code(&encode(decode_call(request).map(drop)))
     }
 
     #[test]
-    fn unknown_calls_are_recognised_by_older_and_current_builds() {
+    fn unknown_and_retired_calls_are_recognised() {
         let damage_tag = call::encode(&Call::Damage(DamageCall::CheckReadable { from: None }))[0];
 
-        for request in [&[UNKNOWN_TAG][..], &[UNKNOWN_TAG, 1, 2], &[0x80, 1], &[damage_tag, UNKNOWN_TAG, 1]] {
-            let older_response = older_build_response(request);
-            let current_response = current_build_response(request);
-
-            assert_eq!(decode_error_code(&older_response), TransferErrorCode::UnknownCall, "{request:?}");
-            assert_eq!(decode_error_code(&current_response), TransferErrorCode::UnknownCall, "{request:?}");
-            // A caller that runs an older build must decode the same failure from both responses.
-            assert_eq!(call::decode::<Result<(), TransferFailure>>(&current_response), call::decode(&older_response));
+        for request in [&[UNKNOWN_TAG][..], &[UNKNOWN_TAG, 1, 2], &[0x80, 1], &[damage_tag, UNKNOWN_TAG, 1], &[6, 1]] {
+            assert_eq!(error_code_of_request(request), TransferErrorCode::UnknownCall, "{request:?}");
         }
+    }
+
+    #[test]
+    fn retired_calls_keep_their_numbers() {
+        let last_call_of_first_release = Call::CheckExport { feed_consumer: String::new(), position: Bytes::new() };
+
+        assert_eq!(call::encode(&last_call_of_first_release)[0], 53);
     }
 
     #[test]
@@ -124,16 +111,7 @@ mod tests {
         let request = call::encode(&Call::AddFeedConsumer { feed_consumer: "copy in c1".into() });
 
         for len in 0..request.len() {
-            assert_eq!(
-                decode_error_code(&older_build_response(&request[..len])),
-                TransferErrorCode::Other,
-                "{len} bytes"
-            );
-            assert_eq!(
-                decode_error_code(&current_build_response(&request[..len])),
-                TransferErrorCode::Other,
-                "{len} bytes"
-            );
+            assert_eq!(error_code_of_request(&request[..len]), TransferErrorCode::Other, "{len} bytes");
         }
     }
 
@@ -143,28 +121,17 @@ mod tests {
         let with_invalid_key = call::encode(&(delete_from_copy_tag, Vec::<String>::new(), vec!["?"]));
 
         assert_matches!(postcard::from_bytes::<Call>(&with_invalid_key), Err(DeserializerError::Custom(_)));
-        assert_eq!(decode_error_code(&current_build_response(&with_invalid_key)), TransferErrorCode::Other);
+        assert_eq!(error_code_of_request(&with_invalid_key), TransferErrorCode::Other);
     }
 
     #[test]
-    fn undecodable_payload_is_not_an_unknown_call_even_without_its_code() {
-        let text = call::decode::<TransferFailure>(&[UNKNOWN_TAG]).expect_err("no such variant").to_string();
-
-        assert_eq!(TransferErrorCode::from_text(&text), TransferErrorCode::Other);
-        assert!(text.starts_with("a message of the move cannot be read"), "older builds match this: {text}");
-    }
-
-    #[test]
-    fn error_code_takes_precedence_over_the_message_text() {
-        let reworded = FailureWithCode {
+    fn failure_keeps_its_error_code() {
+        let failure = FailureWithCode {
             code: TransferErrorCode::CopyChanged,
-            failure: TransferFailure::Transient("new wording".into()),
+            failure: TransferFailure::Transient("text".into()),
         };
-        let misleading_text = FailureWithCode::from(TransferFailure::Permanent(UNKNOWN_CALL_MESSAGE.into()));
 
-        for failure in [reworded, misleading_text] {
-            assert_eq!(decode::<()>(&encode::<()>(Err(failure.clone()))), Ok(Err(failure)));
-        }
+        assert_eq!(decode::<()>(&encode::<()>(Err(failure.clone()))), Ok(Err(failure)));
     }
 
     #[test]

@@ -1,10 +1,7 @@
 //! Lets the control plane check a worker's comparison of a standby with its account. Each cell signs its digests
 //! (checksums of the account's index rows), together with the position in the change feed at which it read them.
 
-use crate::{
-    call::{self, AccountDigests},
-    signing,
-};
+use crate::{call::AccountDigests, signing};
 use bulkhead_model::Timestamp;
 use serde::{Deserialize, Serialize};
 
@@ -50,11 +47,10 @@ pub struct SignedDigests {
     signature: u128,
 }
 
-/// A response that contains digests. Older builds send and read only its first field.
+/// A response that contains digests.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WithSignedDigests<T> {
     pub response: T,
-    #[serde(deserialize_with = "call::default_if_missing")]
     pub signed: Option<SignedDigests>,
 }
 

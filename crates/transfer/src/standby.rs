@@ -116,10 +116,8 @@ pub async fn update(
     let response = if should_verify {
         primary.call(&Call::ExportWithDigests { feed_consumer: copy.feed_consumer_name(), position }).await
     } else {
-        primary
-            .call(&Call::Export { feed_consumer: copy.feed_consumer_name(), position })
-            .await
-            .map(|exported: ExportedPage| WithSignedDigests { response: (exported, None), signed: None })
+        let exported = transfer::export_first_page(primary, copy, position).await;
+        exported.map(|exported| WithSignedDigests { response: (exported, None), signed: None })
     };
 
     let export: WithSignedDigests<(ExportedPage, Option<AccountDigests>)> =

@@ -34,10 +34,3 @@ pub enum ChainPurpose {
     /// The job restores objects or authenticates the chain, in a [scan](crate::chain_scan).
     Scan(ScanTerms),
 }
-
-impl JobTerms {
-    /// Whether the worker itself must know signatures and receipts. Older builds do not.
-    pub fn need_support_from_worker(&self) -> bool {
-        matches!(self, Self::SignedChain { .. } | Self::ReplicaReceipts | Self::SignedDigests(..))
-    }
-}

@@ -27,8 +27,7 @@ use ring::{
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
-/// A `POST` to this path returns the cell's [`PublicKey`] as JSON, or `404` if the cell's index format does not support
-/// tickets yet.
+/// A `POST` to this path returns the cell's [`PublicKey`] as JSON.
 pub const PUBLIC_KEY_PATH: &str = "/admin/v1/public-key";
 /// On a call with the admin token, this header carries the [`PublicKey`] of the other cell in the transfer, in hex. It
 /// is ignored on a call with a ticket.
@@ -124,8 +123,7 @@ impl TicketGrant {
             | Call::ExportPages(ExportPages { feed_consumer, .. }) => {
                 matches!(self, Self::Export { feed_consumer: granted_consumer } if granted_consumer == feed_consumer)
             }
-            Call::Import { start_epoch, .. }
-            | Call::StageBlobs(StagePages { start_epoch, .. })
+            Call::StageBlobs(StagePages { start_epoch, .. })
             | Call::ImportPages(ImportPages { start_epoch, .. })
             | Call::Undo(UndoCall::Import { start_epoch, .. }) => *self == Self::Import { start_epoch: *start_epoch },
             Call::GetLag { .. } | Call::Undo(UndoCall::Export { .. }) => is_export,
@@ -156,9 +154,6 @@ impl TicketGrant {
             ) => *self == Self::ReceiveUnsentWrites,
             Call::Damage(call) => self.allows_damage_call(call),
             Call::Scan(call) => self.allows_scan_call(call),
-            // These calls take a backup key in plaintext. A worker could pass a key of its own choice and then decrypt
-            // the account's secrets.
-            Call::ExportBackup { .. } | Call::Restore { .. } => false,
             Call::ChangePresence(..)
             | Call::ChangePresenceWithProof { .. }
             | Call::ActivateOutdated { .. }
@@ -177,12 +172,15 @@ impl TicketGrant {
             | Call::ExportSample
             | Call::VerifySample { .. }
             | Call::CheckExport { .. }
-            | Call::CheckReadable { .. }
             | Call::GetInventory
             | Call::ReplicationSources { .. }
             | Call::ListUnsentChanges { .. }
             | Call::IsCopyIncompleteOrRestored
-            | Call::LegacyRestoreObject { .. }
+            | Call::RetiredImport(_)
+            | Call::RetiredCheckReadable(_)
+            | Call::RetiredExportBackup(_)
+            | Call::RetiredRestore(_)
+            | Call::RetiredRestoreObject(_)
             | Call::Undo(UndoCall::KeepForMoveBack { .. } | UndoCall::IsComplete { .. })
             | Call::UnsentWrite(
                 unsent_writes::UnsentWriteCall::List { .. }
@@ -245,9 +243,7 @@ pub struct TicketClaims {
     pub expires_at: Timestamp,
     /// If set, this cell sends the chunks of the transfer, and their checksums are MACs that only it and the other cell
     /// can compute.
-    #[serde(default, deserialize_with = "call::default_if_missing")]
     pub chunk_signer: Option<CellId>,
-    #[serde(default, deserialize_with = "call::default_if_missing")]
     pub terms: Option<SealedTerms>,
 }
 
@@ -300,7 +296,7 @@ pub enum TicketError {
     Invalid,
     #[error("the ticket has expired; check that the worker can reach the control plane, and that all clocks are right")]
     Expired,
-    #[error("{}", bulkhead_model::error_text::TICKET_REVOKED_MESSAGE)]
+    #[error("the ticket was revoked because a newer job has begun")]
     Revoked,
     #[error("the ticket is for another account")]
     OtherAccount,

@@ -12,7 +12,6 @@ use crate::{
 };
 use bulkhead_model::Epoch;
 use bytes::Bytes;
-use futures::future::try_join;
 use serde::{Deserialize, Serialize};
 
 /// The calls that transfer an undo log. Add new variants only at the end, because cells running other builds decode
@@ -40,12 +39,16 @@ pub enum UndoCall {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UndoStatus {
-    /// Whether all nodes of the cell can send and receive undo logs.
-    pub is_supported: bool,
-    /// Whether the account's log is enabled and has records.
-    pub has_records: bool,
+    /// Release 0.1.0 transfers an undo log only if these are true.
+    reserved: [bool; 2],
     /// The copy's position. Opaque outside cells.
     pub position: Bytes,
+}
+
+impl UndoStatus {
+    pub fn new(position: Bytes) -> Self {
+        Self { reserved: [true; 2], position }
+    }
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -60,38 +63,16 @@ pub struct ExportedUndoPage {
 /// A move's progress with the undo log.
 #[derive(Default)]
 pub(crate) struct UndoCopier {
-    /// The last known position of the copy. `None` after a failure, and while either cell cannot transfer undo logs.
+    /// The last known position of the copy. `None` after a failure.
     position: Option<Bytes>,
 }
 
 impl UndoCopier {
-    /// Reads the copy's position. Fails permanently if the log has records and either cell runs a build that cannot
-    /// transfer them.
-    pub async fn prepare(&mut self, source: &CellClient, target: &CellClient) -> Result<(), TransferFailure> {
-        let (source_status, target_status) = try_join(fetch_status(source), fetch_status(target)).await?;
-        let is_supported = |status: &Option<UndoStatus>| status.as_ref().is_some_and(|status| status.is_supported);
-        let unsupported_cell =
-            [(source, &source_status), (target, &target_status)].into_iter().find(|(_, status)| !is_supported(status));
-        let Some((unsupported_cell, _)) = unsupported_cell else {
-            self.position = target_status.map(|target_status| target_status.position);
-            return Ok(());
-        };
-
-        self.position = None;
-        let has_records = match &source_status {
-            Some(source_status) => source_status.has_records,
-            None => source.undo_log_status().await?.is_some_and(|log| log.days > 0 && log.records > 0),
-        };
-
-        if !has_records {
-            return Ok(());
-        }
-
-        let reason = format!(
-            "some nodes of cell {} run a build that cannot move undo logs; upgrade them",
-            unsupported_cell.cell
-        );
-        Err(with_log_deletion_hint(source, TransferFailure::Permanent(reason)))
+    /// Reads the copy's position, and returns it.
+    pub async fn read_position(&mut self, target: &CellClient) -> Result<Bytes, TransferFailure> {
+        let UndoStatus { position, .. } = target.call(&Call::Undo(UndoCall::Status)).await?;
+        self.position = Some(position.clone());
+        Ok(position)
     }
 
     /// Transfers up to [`UNDO_PAGES_PER_ROUND`] pages, so that the copying of the account's index rows is not starved.
@@ -118,11 +99,12 @@ impl UndoCopier {
         throttle: &Throttle,
     ) -> Result<bool, TransferFailure> {
         let (source, target) = cells;
-        if self.position.is_none() {
-            self.prepare(source, target).await?;
-        }
+        let from = match self.position.clone() {
+            Some(position) => position,
+            None => self.read_position(target).await?,
+        };
 
-        let Some(from) = self.position.take() else { return Ok(true) };
+        self.position = None;
         let exported: ExportedUndoPage = source.call(&Call::Undo(UndoCall::Export { position: from.clone() })).await?;
         let Some(page) = exported.page else {
             self.position = Some(from);
@@ -138,17 +120,13 @@ impl UndoCopier {
         };
 
         import.await.map_err(|failure| with_log_deletion_hint(source, failure.into()))?;
-        let UndoStatus { position, .. } = target.call(&Call::Undo(UndoCall::Status)).await?;
-        let has_caught_up = exported.is_last && position == exported.position;
-        self.position = Some(position);
-        Ok(has_caught_up)
+        Ok(self.read_position(target).await? == exported.position && exported.is_last)
     }
 
     /// Checks that the copy has all records of the fenced source. This is a separate check, because the checksums with
     /// which the account's rows are compared do not cover the undo log.
     pub async fn verify(&mut self, source: &CellClient, target: &CellClient) -> Result<(), TransferFailure> {
-        self.prepare(source, target).await?;
-        let Some(position) = self.position.clone() else { return Ok(()) };
+        let position = self.read_position(target).await?;
         if source.call(&Call::Undo(UndoCall::IsComplete { position })).await? {
             return Ok(());
         }
@@ -161,11 +139,6 @@ impl UndoCopier {
         let Some(position) = self.position.clone() else { return Ok(()) };
         source.call(&Call::Undo(UndoCall::KeepForMoveBack { position })).await
     }
-}
-
-/// Returns `None` if the cell's build does not support the call.
-async fn fetch_status(cell: &CellClient) -> Result<Option<UndoStatus>, TransferFailure> {
-    cell.call_if_supported(&Call::Undo(UndoCall::Status)).await
 }
 
 fn with_log_deletion_hint(source: &CellClient, failure: TransferFailure) -> TransferFailure {

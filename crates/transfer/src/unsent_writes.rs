@@ -8,7 +8,7 @@
 
 use crate::{
     CellClient, Throttle,
-    call::{self, Blob, TransferFailure, default_if_missing},
+    call::{self, Blob, TransferFailure},
     limits::{CALL_TIMEOUT, CONCURRENT_UNSENT_WRITE_COPIES},
     transfer,
 };
@@ -61,12 +61,7 @@ pub enum UnsentWriteCall {
     /// Moves a kept version into its bucket, and returns [`MergeResult`]. Fails permanently if that is not possible.
     Merge { id: String, allow_sse_s3: bool },
     /// Returns a [`call::Chunk`] with the decrypted bytes of a kept version that begin at `offset`.
-    Download {
-        id: String,
-        offset: u64,
-        #[serde(deserialize_with = "call::default_if_missing")]
-        allow_sse_s3: bool,
-    },
+    Download { id: String, offset: u64, allow_sse_s3: bool },
     /// Sent to the deposed cell. Returns a [`call::Chunk`] of a [flattened](Blob::FIRST_FLATTENED_ID) blob of the
     /// version that [`UnsentWriteCall::Read`] returned.
     ReadFlattened {
@@ -88,7 +83,6 @@ impl From<UnsentWriteCall> for call::Call {
 pub struct MergeResult {
     /// Whether the version's public grants were removed, because its bucket had blocked public access before the
     /// version was written.
-    #[serde(deserialize_with = "default_if_missing")]
     #[serde(rename = "has_lost_grants")]
     pub public_grants_removed: bool,
 }
@@ -145,9 +139,7 @@ pub struct CopyFailures {
     /// The first transient error, or the first error if all are permanent.
     #[serde(rename = "first")]
     pub first_error: String,
-    /// Whether all failures are permanent, so that a retry would copy none of the writes. Older builds do not report
-    /// this.
-    #[serde(default)]
+    /// Whether all failures are permanent, so that a retry would copy none of the writes.
     pub is_permanent: bool,
 }
 

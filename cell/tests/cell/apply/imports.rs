@@ -84,7 +84,6 @@ proptest! {
     fn copy_updated_from_change_feed_equals_source(
         steps_before_copy in prop::collection::vec(change_strategy(), 0..30),
         steps_during_copy in prop::collection::vec((change_strategy(), prop::bool::weighted(0.2)), 1..60),
-        upgrade_step in 0..60_usize,
     ) {
         let mut test_index = TestIndex::new();
         let mut model = ReferenceModel::default();
@@ -99,8 +98,7 @@ proptest! {
         };
         steps_before_copy.iter().for_each(|step| apply_step(&mut test_index, step));
         let mut copier = AccountCopier::start(&mut test_index, &mut target, 1, None);
-        for (index, (step, copies_page)) in steps_during_copy.iter().enumerate() {
-            copier.may_reuse_blobs = index >= upgrade_step;
+        for (step, copies_page) in &steps_during_copy {
             apply_step(&mut test_index, step);
             if *copies_page {
                 copier.copy_page(&test_index, &mut target);

@@ -62,9 +62,6 @@ pub(super) struct AccountCopier {
     copy_start_epoch: Epoch,
     /// The number of blobs whose data had to be copied.
     copied_blobs: usize,
-    /// Whether the copy may reuse blobs that the target already has. `false` simulates a target that still uses data
-    /// format version 13, which cannot reuse blobs.
-    pub may_reuse_blobs: bool,
 }
 
 impl AccountCopier {
@@ -77,7 +74,7 @@ impl AccountCopier {
             account: account(1),
             feed_consumer: FEED_CONSUMER.into(),
         }));
-        Self { copy_start_epoch: Epoch(start_epoch), copied_blobs: 0, may_reuse_blobs: true }
+        Self { copy_start_epoch: Epoch(start_epoch), copied_blobs: 0 }
     }
 
     /// Returns the import command for the next page, and whether that page is the last.
@@ -89,7 +86,7 @@ impl AccountCopier {
             .expect("the exported page is valid"))
             .map(|_| to.new_blob_id())
             .collect();
-        let reusable_blobs = self.may_reuse_blobs.then(|| ReusableBlobs::new(account(1), [].into()));
+        let reusable_blobs = ReusableBlobs::new(account(1), [].into());
         let translated = translate::translate_page(&to.store, exported.transfer_page, new_blob_ids, reusable_blobs)
             .expect("the exported page is valid");
         self.copied_blobs += translated.needed_blobs.len();
@@ -97,12 +94,8 @@ impl AccountCopier {
         let copy_start_epoch = self.copy_start_epoch;
         let step = move_state.import_step + 1;
         let page = Box::new(translated.page);
-        let import = if self.may_reuse_blobs {
-            MoveCommand::ImportWithSharedBlobs { account: account(1), copy_start_epoch, import_step: step, page }
-        } else {
-            MoveCommand::Import { account: account(1), copy_start_epoch, import_step: step, page }
-        };
-
+        let import =
+            MoveCommand::ImportWithSharedBlobs { account: account(1), copy_start_epoch, import_step: step, page };
         (Command::Move(import), exported.is_last)
     }
 

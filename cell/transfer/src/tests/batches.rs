@@ -5,10 +5,7 @@
 use super::{FEED_CONSUMER, LARGE_OBJECT_BYTES, TestCell, random_body};
 use bulkhead_cell_index::{keys, testing::account};
 use bulkhead_cell_limits::moves::FEED_POSITION_SAVE_ENTRIES;
-use bulkhead_model::{
-    Epoch,
-    error_text::{COPY_CHANGED_MESSAGE, TransferErrorCode},
-};
+use bulkhead_model::{Epoch, error_text::TransferErrorCode};
 use bulkhead_transfer::{
     call::{AccountStatus, Blob, Call, ImportReceipt, TransferFailure},
     copy_deletion::DiscardProof,
@@ -143,7 +140,8 @@ async fn recreated_copy_at_same_import_step_rejects_old_page() {
 
     let commit_result =
         Box::pin(target.transfer_service.handle_call(super::account(1), Call::CommitImport { import_id })).await;
-    let expected_error = Err::<AccountStatus, _>(TransferFailure::Transient(COPY_CHANGED_MESSAGE.into()));
+    let expected_error =
+        Err::<AccountStatus, _>(TransferFailure::Transient("another transfer has changed the copy".into()));
     assert_eq!(bulkhead_transfer::call::decode(&commit_result), Ok((expected_error, TransferErrorCode::CopyChanged)));
     assert_eq!(import(&target, &status_before, &pages, None).await.count, 0);
     assert_eq!(source.digests().await.first_difference(&target.digests().await), None);

@@ -1,6 +1,6 @@
 //! Tests that a cell deletes its copy of an account only if it is given a proof that no data would be lost.
 
-use super::{FEED_CONSUMER, LARGE_OBJECT_BYTES, MACHINE_TOKEN, TestCell, account, random_body};
+use super::{FEED_CONSUMER, LARGE_OBJECT_BYTES, MACHINE_TOKEN, TestCell, account, presence_call, random_body};
 use bulkhead_cell_index::{command::Command, undo::UndoCommand};
 use bulkhead_model::Epoch;
 use bulkhead_transfer::{
@@ -30,7 +30,7 @@ async fn complete_copy_is_not_deleted_without_valid_proof() {
     let step = copy_cell.status().await.import_step;
     for call in [
         Call::ChangePresence(PresenceCommand::Discard { start_epoch: Epoch(1) }, PresenceCommandParams::default()),
-        Call::ChangePresence(
+        presence_call(
             PresenceCommand::Prepare { start_epoch: Epoch(2), kept_copy_epoch: None },
             PresenceCommandParams::default(),
         ),
@@ -68,14 +68,17 @@ async fn incomplete_or_restored_copy_needs_no_external_proof() {
     let copy_cell = TestCell::start(2, MACHINE_TOKEN).await;
     copy_cell.start_copy(&source).await;
     assert!(matches!(
-        copy_cell.call_ok::<AccountStatus>(Call::DeleteCopy { step: 0 }).await.presence,
+        copy_cell
+            .call_ok::<AccountStatus>(Call::DeleteCopyWithProof { step: 0, proof: DiscardProof::IncompleteOrRestored })
+            .await
+            .presence,
         AccountPresence::Absent { .. }
     ));
 
     let parameters =
         PresenceCommandParams { feed_consumer: RESTORE_FEED_CONSUMER.into(), ..PresenceCommandParams::default() };
     copy_cell
-        .call_ok::<AccountStatus>(Call::ChangePresence(
+        .call_ok::<AccountStatus>(presence_call(
             PresenceCommand::Prepare { start_epoch: Epoch(1), kept_copy_epoch: None },
             parameters,
         ))

@@ -1,7 +1,7 @@
 //! Tests of workers that alter, reorder or withhold what they carry in backups, standbys, repairs and replication.
 
 use super::{
-    BUCKET, FEED_CONSUMER, LARGE_OBJECT_BYTES, TestCell, account, random_body,
+    BUCKET, FEED_CONSUMER, LARGE_OBJECT_BYTES, TestCell, account, export_call, import_call, random_body,
     tickets::{COPY_START_EPOCH, IMPORT_GRANT, assert_rejected, cell_id, export_grant, ticket_claims, ticket_key},
 };
 use crate::damage::chunk_names;
@@ -20,7 +20,7 @@ use bulkhead_transfer::{
     chain_scan::{ObjectFilter, ScanCall, ScanResponse, ScanResult, ScanTerms, ScannedPage},
     copy_deletion::RESTORE_FEED_CONSUMER,
     damage::DamageCall,
-    page_batch::{ImportPages, ImportedPages},
+    page_batch::{ImportedPages, PageBatch},
     replication::{QueuedVersion, ReplicationOutcome, ReplicationQueue, VersionReplicationOutcome},
     signed_digests::{DigestKey, DigestSigner, WithSignedDigests},
     signing::SignedPage,
@@ -410,26 +410,14 @@ async fn page_between_cells_cannot_be_left_out() {
     let (source, target) = TestCell::start_pair().await;
     let sender = source.signing_client(export_grant(), &target).await;
     let receiver = target.signing_client(IMPORT_GRANT, &source).await;
-    let export = async |position| {
-        sender
-            .call::<ExportedPage>(&Call::Export { feed_consumer: FEED_CONSUMER.into(), position })
-            .await
-            .expect("granted")
-    };
+    let export =
+        async |position| sender.call::<PageBatch>(&export_call(position)).await.expect("granted").pages.remove(0);
     let first = export(Bytes::new()).await;
     source.put("later", random_body(3, 10)).await;
     let second = export(first.position).await.page.expect("a change");
 
-    let import = Call::Import { start_epoch: COPY_START_EPOCH, step: 1, page: second.clone() };
-    receiver.call::<ImportReceipt>(&import).await.expect("ignored");
-    let batch = ImportPages {
-        start_epoch: COPY_START_EPOCH,
-        expected_import_step: 0,
-        position: target.status().await.position,
-        pages: vec![second],
-        staged_import_id: None,
-    };
-    assert!(receiver.call::<ImportedPages>(&Call::ImportPages(batch)).await.is_err());
+    let import = import_call(0, target.status().await.position, second);
+    assert!(receiver.call::<ImportedPages>(&import).await.is_err());
 
     assert_eq!(target.status().await.import_step, 0);
 }

@@ -24,9 +24,11 @@ use bulkhead_service::{Env, auth::Token, env::Rng};
 use bulkhead_transfer::{
     PresenceCommand,
     call::{
-        self, AccountDigests, AccountStatus, Blob, Call, Chunk, ExportedPage, ImportReceipt, PresenceCommandParams,
-        TransferFailure,
+        self, AccountDigests, AccountStatus, Blob, Call, Chunk, ImportReceipt, PresenceCommandParams, TransferFailure,
     },
+    copy_deletion::DiscardProof,
+    damage::{DamageCall, ReadCheckResult},
+    page_batch::{ExportPages, ImportPages, ImportedPages, PageBatch},
 };
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
@@ -48,6 +50,25 @@ fn random_body(seed: u64, len: usize) -> Bytes {
     let mut bytes = vec![0; len];
     Rng::from_seed(seed).fill(&mut bytes);
     bytes.into()
+}
+
+fn presence_call(presence_command: PresenceCommand, params: PresenceCommandParams) -> Call {
+    Call::ChangePresenceWithProof { presence_command, params, proof: DiscardProof::IncompleteOrRestored }
+}
+
+fn export_call(position: Bytes) -> Call {
+    Call::ExportPages(ExportPages::single_page(FEED_CONSUMER.into(), position))
+}
+
+/// Imports a page into the copy of epoch 1, provided that the copy is at this step and position.
+fn import_call(expected_import_step: u64, position: Bytes, page: Bytes) -> Call {
+    Call::ImportPages(ImportPages {
+        start_epoch: Epoch(1),
+        expected_import_step,
+        position,
+        pages: vec![page],
+        staged_import_id: None,
+    })
 }
 
 impl TestCell {
@@ -116,7 +137,7 @@ impl TestCell {
     }
 
     async fn change_presence(&self, presence_command: PresenceCommand) -> Result<AccountStatus, TransferFailure> {
-        self.call(Call::ChangePresence(
+        self.call(presence_call(
             presence_command,
             PresenceCommandParams { feed_consumer: FEED_CONSUMER.into(), ..PresenceCommandParams::default() },
         ))
@@ -132,12 +153,12 @@ impl TestCell {
 
     /// Exports from `source` the page (a batch of index rows) that this cell's copy needs next.
     async fn next_page(&self, source: &Self) -> Option<Bytes> {
-        let export = Call::Export { feed_consumer: FEED_CONSUMER.into(), position: self.status().await.position };
-        source.call_ok::<ExportedPage>(export).await.page
+        source.call_ok::<PageBatch>(export_call(self.status().await.position)).await.pages.remove(0).page
     }
 
     async fn import(&self, step: u64, page: Bytes) -> Result<ImportReceipt, TransferFailure> {
-        self.call(Call::Import { start_epoch: Epoch(1), step, page }).await
+        let import = import_call(step - 1, self.status().await.position, page);
+        Ok(self.call::<ImportedPages>(import).await?.receipt)
     }
 
     /// Transfers the chunks that the result of an import call requests, and commits the import. Returns the number of
@@ -193,7 +214,7 @@ impl TestCell {
             ..PresenceCommandParams::default()
         };
         source
-            .call_ok::<AccountStatus>(Call::ChangePresence(PresenceCommand::KeepAsCopy { epoch: Epoch(1) }, parameters))
+            .call_ok::<AccountStatus>(presence_call(PresenceCommand::KeepAsCopy { epoch: Epoch(1) }, parameters))
             .await;
     }
 
@@ -213,7 +234,8 @@ impl TestCell {
         let mut from = None;
         let mut total_bytes = 0;
         loop {
-            let (next, bytes): (Option<Bytes>, u64) = self.call(Call::CheckReadable { from }).await?;
+            let ReadCheckResult { next, bytes, .. } =
+                self.call(Call::Damage(DamageCall::CheckReadable { from })).await?;
             from = next;
             total_bytes += bytes;
             if from.is_none() {

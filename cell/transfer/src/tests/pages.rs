@@ -1,6 +1,6 @@
 //! Tests of importing pages (batches of index rows) and chunks, including corrupted, duplicate and stale ones.
 
-use super::{BUCKET, FEED_CONSUMER, LARGE_OBJECT_BYTES, TestCell, random_body};
+use super::{BUCKET, FEED_CONSUMER, LARGE_OBJECT_BYTES, TestCell, export_call, random_body};
 use bulkhead_model::Epoch;
 use bulkhead_transfer::{
     PresenceCommand,
@@ -146,7 +146,7 @@ async fn export_fails_after_feed_consumer_is_removed() {
     let (source, target) = TestCell::start_pair().await;
     target.catch_up(&source).await;
     source.call_ok::<()>(Call::RemoveFeedConsumer { feed_consumer: FEED_CONSUMER.into() }).await;
-    let export = Call::Export { feed_consumer: FEED_CONSUMER.into(), position: target.status().await.position };
+    let export = export_call(target.status().await.position);
     assert!(matches!(source.call::<Bytes>(export).await, Err(TransferFailure::Permanent(_))));
 }
 

@@ -166,7 +166,7 @@ async fn page_is_rejected_if_blob_was_released_after_translation() {
         source.put_shared_object(BUCKET, "copy", source.object_record(key)).await;
 
         let transfer_page = target.next_decoded_page(&source).await;
-        let reusable_blobs = Some(target.transfer_service.reusable_blobs(account(1)));
+        let reusable_blobs = target.transfer_service.reusable_blobs(account(1));
         let stale_translation = translate::translate_page(
             target.transfer_service.node.index.local_view().reader(),
             transfer_page,
@@ -189,23 +189,6 @@ async fn page_is_rejected_if_blob_was_released_after_translation() {
         assert!(matches!(error, TransferError::Rejected(Rejection::BlobNotShareable)), "{error}");
         assert!(matches!(TransferFailure::from(error), TransferFailure::Transient(_)));
     }
-}
-
-#[tokio::test]
-async fn format_13_target_gets_separate_blob_for_each_object() {
-    let (source, target) = TestCell::start_pair().await;
-    source.put_shared_object(BUCKET, "copy", source.object_record("large")).await;
-    let transfer_page = target.next_decoded_page(&source).await;
-    let new_blob_ids = (1..=3_u128).map(Into::into).collect();
-    let translated = translate::translate_page(
-        target.transfer_service.node.index.local_view().reader(),
-        transfer_page,
-        new_blob_ids,
-        None,
-    )
-    .expect("a page");
-    assert_eq!(translated.needed_blobs.len(), 2);
-    assert!(translated.page.required_formats().max() < Some(format::V14));
 }
 
 #[tokio::test]

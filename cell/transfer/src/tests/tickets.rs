@@ -2,8 +2,8 @@
 //! the real route and [`CellClient`].
 
 use super::{
-    BUCKET, FEED_CONSUMER, LARGE_OBJECT_BYTES, MACHINE_TOKEN, TestCell, account, create_bucket, put_account,
-    random_body,
+    BUCKET, FEED_CONSUMER, LARGE_OBJECT_BYTES, MACHINE_TOKEN, TestCell, account, create_bucket, export_call,
+    import_call, put_account, random_body,
 };
 use crate::{
     TransferService,
@@ -35,6 +35,7 @@ use bulkhead_transfer::{
     call::{AccountStatus, Chunk},
     copy_deletion::{DiscardProof, RESTORE_FEED_CONSUMER},
     damage::DamageCall,
+    page_batch::{ExportPages, ImportPages, ImportedPages, PageBatch},
     replication::ReplicationQueue,
     ticket::{PublicKey, Ticket, TicketClaims, TicketError, TicketGrant, TicketKey},
     undo::UndoCall,
@@ -84,7 +85,7 @@ impl TestCell {
     }
 
     pub(super) async fn public_key(&self) -> PublicKey {
-        self.transfer_service.public_key().await.expect("the cell has the newest storage format")
+        self.transfer_service.public_key().await.expect("the cell has a leader")
     }
 
     pub(super) async fn worker_client(
@@ -138,8 +139,14 @@ pub(super) async fn assert_rejected(client: &CellClient, call: &Call, expected_e
 }
 
 pub(super) async fn first_page(source: &CellClient) -> Bytes {
-    let export = Call::Export { feed_consumer: FEED_CONSUMER.into(), position: Bytes::new() };
-    source.call::<ExportedPage>(&export).await.expect("granted").page.expect("a first page")
+    source
+        .call::<PageBatch>(&export_call(Bytes::new()))
+        .await
+        .expect("granted")
+        .pages
+        .remove(0)
+        .page
+        .expect("a first page")
 }
 
 #[tokio::test]
@@ -208,24 +215,17 @@ async fn no_ticket_allows_fencing_deletion_or_calls_of_other_jobs() {
             offset: 0,
             allow_sse_s3: false,
         }),
-        Call::ExportBackup {
-            feed_consumer: feed_consumer(),
-            position: empty_bytes(),
-            committed_position: empty_bytes(),
-            key: BackupKey([1; 32]),
-        },
-        Call::Restore {
-            start_epoch,
-            step: 1,
-            page: empty_bytes(),
-            bodies: Vec::new(),
-            lost_blobs: Vec::new(),
-            key: BackupKey([1; 32]),
-        },
         Call::BeginReplication,
         Call::Scan(bulkhead_transfer::chain_scan::ScanCall::Finish { id: 0 }),
         Call::Export { feed_consumer: "another".into(), position: empty_bytes() },
-        Call::Import { start_epoch: Epoch(2), step: 1, page: empty_bytes() },
+        Call::ExportPages(ExportPages::single_page("another".into(), empty_bytes())),
+        Call::ImportPages(ImportPages {
+            start_epoch: Epoch(2),
+            expected_import_step: 0,
+            position: empty_bytes(),
+            pages: Vec::new(),
+            staged_import_id: None,
+        }),
     ];
 
     for grant in [
@@ -362,7 +362,7 @@ async fn exported_keys_cannot_be_decrypted_by_machine_token_or_third_cell() {
         CellClient::new(cell_id(), account(1), Client::new(Some(&admin_token()), None), &source.listen().await);
     assert!(
         target.can_decrypt(target.transfer_service.transfer_key.clone(), &first_page(&admin_client).await).await,
-        "older cells need pages that are encrypted with the machine token"
+        "without a peer, the page is encrypted with the machine token"
     );
 
     let sample: Bytes =
@@ -382,7 +382,8 @@ async fn worker_can_deliver_page_but_not_alter_or_redirect_it() {
     let (source, target) = TestCell::start_pair().await;
     let page = first_page(&source.worker_client(1, export_grant(), Some(target.public_key().await)).await).await;
     let peer_key = Some(source.public_key().await);
-    let import = |page| Call::Import { start_epoch: COPY_START_EPOCH, step: 1, page };
+    let position = target.status().await.position;
+    let import = |page| import_call(0, position.clone(), page);
     let mut altered_page = page.to_vec();
     altered_page[page.windows(5).position(|text| text == b"small").expect("the object's key")] = b'S';
 
@@ -402,10 +403,22 @@ async fn worker_can_deliver_page_but_not_alter_or_redirect_it() {
             .await;
     }
 
-    let receipt = target.worker_client(1, IMPORT_GRANT, peer_key).await.call(&import(page)).await.expect("unaltered");
+    let ImportedPages { receipt, .. } =
+        target.worker_client(1, IMPORT_GRANT, peer_key).await.call(&import(page)).await.expect("unaltered");
     assert_eq!(target.complete_import(&source, receipt).await, 3);
     target.complete_move_from(&source).await;
     assert!(target.has_object_with_body("large", &random_body(1, LARGE_OBJECT_BYTES)).await);
+}
+
+#[tokio::test]
+async fn worker_of_the_previous_release_gets_single_pages() {
+    let (source, target) = TestCell::start_pair().await;
+    let export = Call::Export { feed_consumer: FEED_CONSUMER.into(), position: Bytes::new() };
+    let sender = source.worker_client(1, export_grant(), Some(target.public_key().await)).await;
+
+    let exported: ExportedPage = sender.call(&export).await.expect("granted");
+
+    assert!(exported.page.is_some() && exported.is_last);
 }
 
 #[tokio::test]
@@ -422,8 +435,10 @@ async fn worker_cannot_alter_swap_or_withhold_chunks() {
     let receiver = signing_client(&target, IMPORT_GRANT, &source).await;
     let unsigned_receiver = target.worker_client(1, IMPORT_GRANT, Some(source.public_key().await)).await;
 
-    let import = Call::Import { start_epoch: COPY_START_EPOCH, step: 1, page: first_page(&sender).await };
-    let Ok(ImportReceipt::NeedsChunks { import_id, blobs }) = receiver.call(&import).await else {
+    let import = import_call(0, target.status().await.position, first_page(&sender).await);
+    let Ok(ImportedPages { receipt: ImportReceipt::NeedsChunks { import_id, blobs }, .. }) =
+        receiver.call(&import).await
+    else {
         panic!("the page has a large object");
     };
     let mut chunks = Vec::new();
@@ -487,7 +502,11 @@ async fn restore_ticket_needs_encrypted_key_and_cannot_alter_other_accounts() {
     {
         target
             .transfer_service
-            .change_presence(account(2), (presence_command, PresenceCommandParams::default()), None)
+            .change_presence(
+                account(2),
+                (presence_command, PresenceCommandParams::default()),
+                DiscardProof::IncompleteOrRestored,
+            )
             .await
             .expect("the account becomes a copy");
     }

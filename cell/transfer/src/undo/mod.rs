@@ -9,11 +9,10 @@ use super::{
 };
 use bulkhead_cell_index::{
     command::Command,
-    format::{self, V14},
-    keys,
+    format, keys,
     record::{Layout, Object},
     undo::{
-        self, UndoCommand,
+        UndoCommand,
         transfer::{UndoLogPosition, UndoLogTransfer},
     },
     upload_epochs::BlobLease,
@@ -30,10 +29,8 @@ use export::UndoTransferPage;
 
 impl TransferService {
     pub(super) async fn handle_undo_call(&self, account: AccountId, call: UndoCall) -> Bytes {
-        let is_supported = self.node.index.replica().format_version() >= V14;
         match call {
-            UndoCall::Status => encode_response(self.undo_status(account, is_supported).await),
-            _ if !is_supported => encode_response::<()>(Err(TransferError::UnsupportedByOlderNodes)),
+            UndoCall::Status => encode_response(self.undo_status(account).await),
             UndoCall::Export { position } => encode_response(self.export_undo_page(account, &position).await),
             UndoCall::Import { start_epoch: copy_start_epoch, page } => {
                 encode_response(self.import_undo_page(account, copy_start_epoch, &page).await)
@@ -49,14 +46,9 @@ impl TransferService {
         }
     }
 
-    async fn undo_status(&self, account: AccountId, is_supported: bool) -> Result<UndoStatus, TransferError> {
+    async fn undo_status(&self, account: AccountId) -> Result<UndoStatus, TransferError> {
         let view = self.node.index.linearizable_view(self.deadline()).await?;
-        let records = keys::undo::log(account).get(view.reader())?.map_or(0, |log| log.size.records);
-        Ok(UndoStatus {
-            is_supported,
-            has_records: records > 0 && undo::window(view.reader(), account)?.is_some(),
-            position: call::encode(&keys::undo::log_position(account).get(view.reader())?),
-        })
+        Ok(UndoStatus::new(call::encode(&keys::undo::log_position(account).get(view.reader())?)))
     }
 
     async fn export_undo_page(&self, account: AccountId, position: &[u8]) -> Result<ExportedUndoPage, TransferError> {

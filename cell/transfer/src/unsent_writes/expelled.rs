@@ -23,8 +23,9 @@ impl TransferService {
         call: Call,
     ) -> Result<Bytes, TransferError> {
         self.node.index = self.node.index.with_expelled_state().await?;
+        self.authorise_call(caller, account, &call).await?;
 
-        Ok(match self.authorise_call(caller, account, call).await? {
+        Ok(match call {
             Call::UnsentWrite(unsent_writes::UnsentWriteCall::ListCandidates { from, failed_over_at }) => {
                 let read_future = self.run_linearizable_read(move |view| {
                     search::list_expelled_node_candidates(view, account, from, failed_over_at)

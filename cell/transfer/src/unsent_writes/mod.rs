@@ -15,18 +15,13 @@ mod versions;
 
 use super::{TransferService, encode_response, error::TransferError, secrets::MessageKind};
 use bulkhead_cell_index::{
-    format::{V14, V15},
     keys::buckets,
     move_state::{self, ImportPage},
     view::IndexView,
 };
 use bulkhead_cell_ops::encryption::UnwrappedAccountKey;
 use bulkhead_model::AccountId;
-use bulkhead_transfer::{
-    AccountPresence,
-    call::TransferFailure,
-    unsent_writes::{CandidatePage, UnsentCandidate, UnsentWriteCall},
-};
+use bulkhead_transfer::{AccountPresence, call::TransferFailure, unsent_writes::UnsentWriteCall};
 use bytes::Bytes;
 
 /// The encoded descriptor or full contents of an unsent write, classified by its type prefix. A descriptor identifies
@@ -46,32 +41,12 @@ impl<'b> UnsentPayload<'b> {
 }
 
 impl TransferService {
-    /// Removes the candidates that this cell cannot handle. Until both cells are upgraded, KMS keys are not saved, and
-    /// the versions that use them are encrypted with SSE-S3 instead.
-    fn retain_supported(&self, mut candidates: Vec<UnsentCandidate>) -> Vec<UnsentCandidate> {
-        if self.node.index.replica().format_version() < V15 {
-            candidates
-                .retain(|candidate| !matches!(UnsentPayload::parse(&candidate.descriptor), UnsentPayload::NamedKey(_)));
-        }
-        candidates
-    }
-
     pub(super) async fn handle_unsent_writes_call(&self, account: AccountId, call: UnsentWriteCall) -> Bytes {
-        if matches!(call, UnsentWriteCall::Store { .. } | UnsentWriteCall::Merge { .. })
-            && self.node.index.replica().format_version() < V14
-        {
-            return encode_response::<()>(Err(TransferError::UnsupportedByOlderNodes));
-        }
-
         match call {
             UnsentWriteCall::ListCandidates { from, failed_over_at } => {
                 let read_future = self
                     .run_linearizable_read(move |view| search::list_candidates(view, account, from, failed_over_at));
-                encode_response(
-                    read_future
-                        .await
-                        .map(|(page, _)| CandidatePage { candidates: self.retain_supported(page.candidates), ..page }),
-                )
+                encode_response(read_future.await.map(|(page, _)| page))
             }
             UnsentWriteCall::FilterMissing(candidates) => {
                 let received_writes = self.received_unsent_writes.clone();
@@ -83,7 +58,7 @@ impl TransferService {
                     )
                 });
 
-                encode_response(read_future.await.map(|(missing, _)| self.retain_supported(missing)))
+                encode_response(read_future.await.map(|(missing, _)| missing))
             }
             UnsentWriteCall::Read { descriptor } => {
                 let read_result = match UnsentPayload::parse(&descriptor) {

@@ -10,7 +10,7 @@ use bulkhead_cell_index::{
     command::{Command, Rejection},
     encryption::NamedKeyId,
     feed::RowChange,
-    format::{self, V15},
+    format,
     keys::{accounts, named_keys, row_types::AccountRowType},
     named_key::{KeyState, NamedKey},
     restrictions::RestrictionCommand,
@@ -95,9 +95,6 @@ impl TransferService {
         account: AccountId,
         payload: &[u8],
     ) -> Result<ImportReceipt, TransferError> {
-        if self.node.index.replica().format_version() < V15 {
-            return Err(permanent_error("the cell cannot save KMS keys until all of its nodes are upgraded"));
-        }
         let KeyPayload { mut key, account_key } = call::decode(payload)?;
         let deposed_account_secret = self.transfer_key.unwrap_secret(&account_key)?;
 

@@ -22,8 +22,10 @@ pub(crate) use chunks::{complete_import_from, send_requested_chunks};
 use crate::{
     AccountPresence, CellClient, Throttle,
     call::{AccountStatus, Call, ExportedPage, TransferFailure},
+    page_batch::{ExportPages, PageBatch},
 };
 use bulkhead_model::Epoch;
+use bytes::Bytes;
 use futures::FutureExt as _;
 
 /// The result of one pass.
@@ -48,8 +50,23 @@ pub async fn copy_pages(
     throttle: &Throttle,
 ) -> Result<CopyPagesOutcome, TransferFailure> {
     ensure_is_copy(target, start_epoch, &status)?;
-    let export = Call::Export { feed_consumer: target.feed_consumer_name(), position: status.position.clone() };
-    copy_pages_starting_with((source, target), start_epoch, status, source.call(&export).await?, throttle).await
+    let first_page = export_first_page(source, target, status.position.clone()).await?;
+    copy_pages_starting_with((source, target), start_epoch, status, first_page, throttle).await
+}
+
+/// Exports the page after `position`, which the copy in `target` has committed.
+pub(crate) async fn export_first_page(
+    source: &CellClient,
+    target: &CellClient,
+    position: Bytes,
+) -> Result<ExportedPage, TransferFailure> {
+    let request = ExportPages::single_page(target.feed_consumer_name(), position);
+    let PageBatch { mut pages, .. } = source.call(&Call::ExportPages(request)).await?;
+    pages.pop().ok_or_else(|| empty_export_error(source))
+}
+
+fn empty_export_error(source: &CellClient) -> TransferFailure {
+    TransferFailure::Transient("an export was empty".into()).in_cell(&source.cell)
 }
 
 fn ensure_is_copy(target: &CellClient, start_epoch: Epoch, status: &AccountStatus) -> Result<(), TransferFailure> {

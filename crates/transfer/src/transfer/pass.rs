@@ -2,7 +2,7 @@
 //! to the target cell in advance (*stages* them), and imports the pages in order. It spreads the calls over the nodes
 //! that respond.
 
-use super::{CopyPagesOutcome, chunks};
+use super::{CopyPagesOutcome, chunks, empty_export_error};
 use crate::{
     AccountPresence, CellClient, Throttle,
     call::{AccountStatus, Blob, Call, Chunk, ExportedPage, TransferFailure},
@@ -46,7 +46,6 @@ struct PassState {
     target_nodes: LiveNodes,
     is_either_cell_busy: bool,
     must_yield_to_tenants: bool,
-    target_lacks_batch_calls: bool,
 }
 
 /// The nodes of a cell that respond. Never empty.
@@ -92,7 +91,6 @@ impl<'r> CopyPass<'r> {
             target_nodes: LiveNodes { clients: vec![target.independent_clone()], next_index: 0 },
             is_either_cell_busy: false,
             must_yield_to_tenants: false,
-            target_lacks_batch_calls: false,
         };
 
         Self { source, target, start_epoch, throttle, state: state.into(), next_batch_signal: Notify::new() }
@@ -178,15 +176,10 @@ impl<'r> CopyPass<'r> {
             blob_bytes_max,
         };
 
-        let batch: PageBatch = match self.source.call_if_supported(&Call::ExportPages(export)).await {
-            Ok(Some(batch)) => batch,
-            // The source runs an older build, so end the pass. Its single-page export would trim the change feed up to
-            // a position that the copy has not committed yet.
-            Ok(None) => return Ok(None),
-            // Treat the failure as transient. Only an export from the copy's committed position can show that the
-            // source has trimmed feed entries that the copy needs.
-            Err(failure) => return Err(TransferFailure::Transient(failure.to_string())),
-        };
+        // Treat a failure as transient. Only an export from the copy's committed position can show that the source has
+        // trimmed feed entries that the copy needs.
+        let response = self.source.call(&Call::ExportPages(export)).await;
+        let batch: PageBatch = response.map_err(|failure| TransferFailure::Transient(failure.to_string()))?;
 
         self.record_busy(batch.pages.iter().any(|page| page.is_busy));
         let staged_batch = self.stage(batch).await?;
@@ -198,9 +191,7 @@ impl<'r> CopyPass<'r> {
     }
 
     async fn stage(&self, PageBatch { pages, has_blobs }: PageBatch) -> Result<PendingBatch, TransferFailure> {
-        let last = pages
-            .last()
-            .ok_or_else(|| TransferFailure::Transient("an export was empty".into()).in_cell(&self.source.cell))?;
+        let last = pages.last().ok_or_else(|| empty_export_error(self.source))?;
         let end_position = last.position.clone();
         let is_last = last.is_last || last.page.is_none();
         let pages: Vec<_> =
@@ -208,7 +199,7 @@ impl<'r> CopyPass<'r> {
         self.throttle.wait_for_rate_limit(pages.iter().map(|(page, _)| page.len() as u64).sum()).await;
 
         let mut staged = None;
-        if has_blobs && !self.state.lock().target_lacks_batch_calls {
+        if has_blobs {
             let node = self.state.lock().target_nodes.next_client();
             let already_staged = self.state.lock().staged_blobs.iter().flatten().copied().collect();
             let stage = Call::StageBlobs(StagePages {
@@ -216,10 +207,7 @@ impl<'r> CopyPass<'r> {
                 pages: page_contents(&pages),
                 already_staged,
             });
-            match node.call_if_supported::<Option<StagedBlobs>>(&stage).await? {
-                None => self.state.lock().target_lacks_batch_calls = true,
-                Some(response) => staged = response.map(|staged| (node, staged)),
-            }
+            staged = node.call::<Option<StagedBlobs>>(&stage).await?.map(|staged| (node, staged));
         }
 
         self.state
@@ -277,8 +265,15 @@ impl<'r> CopyPass<'r> {
         let mut remaining_pages = &batch.pages[..];
         while !remaining_pages.is_empty() {
             let previous_status = self.state.lock().copy_status.clone();
-            let ImportedPages { count, receipt } =
-                self.send_pages(node, &previous_status, page_contents(remaining_pages), staged_import_id).await?;
+            let import = Call::ImportPages(ImportPages {
+                start_epoch: self.start_epoch,
+                expected_import_step: previous_status.import_step,
+                position: previous_status.position,
+                pages: page_contents(remaining_pages),
+                staged_import_id,
+            });
+
+            let ImportedPages { count, receipt } = node.call(&import).await?;
             let read_chunk = |blob, chunk| self.read_chunk(blob, chunk);
             let (count, status) =
                 match chunks::complete_import_from(receipt, (Some(&self.source.cell), node), self.throttle, read_chunk)
@@ -310,34 +305,6 @@ impl<'r> CopyPass<'r> {
         state.pages_max = u32::try_from(pages_within_duration_goal).unwrap_or(u32::MAX).clamp(1, BATCH_PAGES_MAX);
         state.staged_blobs.pop_front();
         Ok(batch.is_last.then_some(true))
-    }
-
-    /// Sends pages for import. A node of an older build accepts only the first page.
-    async fn send_pages(
-        &self,
-        node: &CellClient,
-        copy_status: &AccountStatus,
-        pages: Vec<Bytes>,
-        staged_import_id: Option<u64>,
-    ) -> Result<ImportedPages, TransferFailure> {
-        let start_epoch = self.start_epoch;
-        let step = copy_status.import_step;
-        let page = pages[0].clone();
-        if staged_import_id.is_some() || !self.state.lock().target_lacks_batch_calls {
-            let import = ImportPages {
-                start_epoch,
-                expected_import_step: step,
-                position: copy_status.position.clone(),
-                pages,
-                staged_import_id,
-            };
-            match node.call_if_supported(&Call::ImportPages(import)).await? {
-                None => self.state.lock().target_lacks_batch_calls = true,
-                Some(imported) => return Ok(imported),
-            }
-        }
-
-        Ok(ImportedPages { count: 1, receipt: node.call(&Call::Import { start_epoch, step: step + 1, page }).await? })
     }
 
     /// Periodically finds the nodes that respond, and detects a busy cell even in the middle of a large object.

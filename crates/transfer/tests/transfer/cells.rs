@@ -11,7 +11,6 @@ use bulkhead_transfer::{
     AccountPresence, CellClient, Throttle,
     call::{self, AccountStatus, Blob, Call, Chunk, ExportedPage, ImportReceipt, TransferFailure},
     page_batch::{ImportedPages, PageBatch, StagedBlobs},
-    response::{self, FailureWithCode},
     transfer::{self, CopyPagesOutcome},
 };
 use bytes::Bytes;
@@ -34,7 +33,6 @@ pub struct State {
     pub link_time_per_chunk: Duration,
     pub link_free_at: Option<Instant>,
     pub is_busy_with_tenants: bool,
-    pub old_build_nodes: Vec<u16>,
     pub hung_nodes: Vec<u16>,
     pub import_step: u64,
     pub written_chunks: u64,
@@ -101,22 +99,15 @@ impl State {
 
     fn handle(&mut self, node: u16, call: Call) -> Bytes {
         match call {
-            Call::ExportPages(_) | Call::StageBlobs(_) | Call::ImportPages(_)
-                if self.old_build_nodes.contains(&node) =>
-            {
-                response::encode::<()>(Err(FailureWithCode::unknown_call()))
-            }
             Call::Status => ok_response(self.status()),
-            Call::Export { position, .. } => {
-                ok_response(self.export(decode_number(&position), decode_number(&position)))
-            }
             Call::ExportPages(request) => {
                 let count =
                     request.blob_bytes_max.div_ceil((self.chunks_per_page << 20).max(1)).min(request.pages_max.into());
                 let from = decode_number(&request.position);
                 let committed = decode_number(&request.committed_position);
-                let pages =
-                    (from..self.page_count.min(from + count)).map(|from| self.export(from, committed)).collect();
+                let pages = (from..self.page_count.min(from + count).max(from + 1))
+                    .map(|from| self.export(from, committed))
+                    .collect();
                 ok_response(PageBatch { pages, has_blobs: self.chunks_per_page > 0 })
             }
             Call::StageBlobs(stage) => ok_response(
@@ -128,7 +119,6 @@ impl State {
             Call::ImportPages(_) => {
                 ok_response(ImportedPages { count: 0, receipt: ImportReceipt::Imported(self.status()) })
             }
-            Call::Import { page, .. } => ok_response(self.import(&[page], false).receipt),
             Call::CommitImport { import_id } => {
                 self.commit(import_id);
                 ok_response(self.status())

@@ -148,15 +148,6 @@ async fn hung_node_receives_no_chunks() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn nodes_of_an_older_build_get_single_pages() {
-    for old_build_nodes in [&SOURCE_PORTS[..], &TARGET_PORTS, &TARGET_PORTS[..1], &TARGET_PORTS[1..]] {
-        let cells = FakeCells::new(40, 2);
-        cells.0.lock().old_build_nodes = old_build_nodes.into();
-        cells.copy_all_pages(CELL_PAIR, standalone_throttle()).await;
-    }
-}
-
-#[tokio::test(start_paused = true)]
 async fn stale_worker_continues_from_current_copy_position() {
     let cells = FakeCells::new(200, 0);
     let stale_status = cells.0.lock().status();

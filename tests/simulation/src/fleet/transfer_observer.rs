@@ -81,7 +81,9 @@ impl State {
         if call.as_ref().is_none_or(carries_data) {
             self.data_carrying_hosts.entry(account).or_default().insert(from);
         }
-        if let Some(Call::ChangePresence(presence_change, _)) = &call {
+        if let Some(Call::ChangePresenceWithProof { presence_command: presence_change, .. }) = &call
+            && !matches!(presence_change, PresenceCommand::Discard { .. })
+        {
             self.is_fenced_by_account.insert(account, matches!(presence_change, PresenceCommand::Fence { .. }));
         }
 
@@ -108,18 +110,14 @@ fn parse_call_request(bytes: &[u8]) -> Option<(AccountId, &[u8])> {
 fn carries_data(call: &Call) -> bool {
     matches!(
         call,
-        Call::Export { .. }
-            | Call::ExportWithDigests { .. }
+        Call::ExportWithDigests { .. }
             | Call::ExportPages(_)
-            | Call::Import { .. }
             | Call::ImportPages(_)
             | Call::StageBlobs(_)
             | Call::ReadChunk { .. }
             | Call::ReadFlattened { .. }
             | Call::WriteChunk { .. }
-            | Call::ExportBackup { .. }
             | Call::ExportBackupSealed { .. }
-            | Call::Restore { .. }
             | Call::RestoreSealed { .. }
             | Call::RestoreSigned { .. }
             | Call::RestoreObject(_)
