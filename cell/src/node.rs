@@ -35,7 +35,7 @@ use bulkhead_cell_chunks::{
     peer::{self, PeerClient},
 };
 use bulkhead_cell_index::{
-    apply::IndexStateMachine, day_length::DayLengthSource, encryption::encrypted_size, format::V15, index::IndexHandle,
+    apply::IndexStateMachine, day_length::DayLengthSource, encryption::encrypted_size, index::IndexHandle,
 };
 use bulkhead_cell_jobs::{
     JobContext, JobRunner, MaintenanceJobs, coding, purge::PurgeRequests, startup_reserve::StartupReserve,
@@ -186,16 +186,13 @@ impl Node {
         let day_length = DayLengthSource::new(config.blueprint.is_dev().then(|| settings.clone()));
         let node_context = node_context.with_settings(settings, day_length).with_cell_key(config.cell_key.clone());
         let job_runner = bulkhead_cell_jobs::create_runner(admission.clone(), env.clone());
-        let node_context = with_journals(node_context, &config, &job_runner)?;
         startup_reserve_job.into_iter().for_each(|job| job_runner.start(job));
 
+        let index_job_runner = job_runner.after(replica.wait_for_floor_format());
+        let node_context = with_journals(node_context, &config, &index_job_runner)?;
         let purge_requests = PurgeRequests::default();
-        start_jobs(
-            &node_context,
-            &config,
-            maintenance_jobs(&config, &node_context, &job_state, &purge_requests),
-            &job_runner,
-        );
+        let maintenance_jobs = maintenance_jobs(&config, &node_context, &job_state, &purge_requests);
+        start_jobs(&node_context, &config, maintenance_jobs, &index_job_runner);
 
         let peer_tokens: Arc<[Token]> = Arc::new([config.peer_token.clone()]);
         let limiter = build_rate_limiter(&config, &index, &env);
@@ -442,9 +439,7 @@ fn with_journals(
     Ok(NodeContext { journals: Some(journals), ..node_context })
 }
 
-/// Starts the background jobs. Erasure coding starts first, because other jobs may read erasure-coded chunks. The task
-/// that keeps the number of voters at the blueprint's value acts only once the cell uses data format version 15
-/// (`V15`).
+/// Starts the background jobs. Erasure coding starts first, because other jobs may read erasure-coded chunks.
 fn start_jobs(node_context: &NodeContext, config: &Config, maintenance_jobs: MaintenanceJobs, job_runner: &JobRunner) {
     coding::start(
         &maintenance_jobs.cx,
@@ -463,7 +458,7 @@ fn start_jobs(node_context: &NodeContext, config: &Config, maintenance_jobs: Mai
 
     maintenance_jobs.start(job_runner);
     let maintain_voters_task =
-        node_context.index.replica().clone().maintain_voters(config.blueprint.voter_count() as usize, V15);
+        node_context.index.replica().clone().maintain_voters(config.blueprint.voter_count() as usize);
     node_context.env.tasks.spawn("voters", maintain_voters_task);
 }
 
@@ -629,6 +624,8 @@ fn readiness_check(node_context: &NodeContext, limiter: &RateLimiter) -> health:
             waiting_for.push(quorum_wait);
         } else if status.leader.is_none() {
             waiting_for.push("a leader".to_owned());
+        } else if let Some(floor_wait) = replica.describe_floor_wait() {
+            waiting_for.push(floor_wait);
         } else if !status.is_ready {
             waiting_for.push("the index to catch up".to_owned());
         } else if index.ownership_gate().is_index_outdated() {

@@ -137,7 +137,7 @@ pub const NEW_FLEET_UNDO_DAYS: u64 = 7;
 /// Those that belong to the cell are then written off by one or more commands.
 pub const WRITE_OFF_SCAN_BATCH: usize = 1_000;
 // A batch may take at most a quarter of a Raft entry. A bucket name takes at most 64 bytes, including its length byte.
-const _: () = assert!(WRITE_OFF_SCAN_BATCH * 64 * 4 <= bulkhead_raft_store::limits::LEGACY_ENTRY_BYTES_MAX);
+const _: () = assert!(WRITE_OFF_SCAN_BATCH * 64 * 4 <= bulkhead_raft_store::limits::RAFT_ENTRY_BYTES_MAX);
 /// The number of accounts in one write-off command. It is small because each account has many records.
 pub const WRITE_OFF_ACCOUNTS_PER_COMMAND: usize = 50;
 /// The number of affected accounts that are shown to the operator before a cell is written off.
@@ -173,7 +173,6 @@ pub const PLACEMENT_ATTEMPTS: usize = 4;
 pub const RECORD_BYTES_MAX: usize = 4 << 20;
 pub const RECORD_BYTES_MAX_V11: usize = 1 << 20;
 const _: () = assert!(RECORD_BYTES_MAX < bulkhead_raft_store::limits::RAFT_ENTRY_BYTES_MAX);
-const _: () = assert!(RECORD_BYTES_MAX_V11 < bulkhead_raft_store::limits::LEGACY_ENTRY_BYTES_MAX);
 /// The batch sizes of a recovery of the directory. One command holds at most this many bytes of snapshot rows, this
 /// many accounts, or this many entries such as buckets and tombstones. Each command must fit one Raft entry.
 pub const IMPORT_BYTES_PER_COMMAND: usize = 256 << 10;

@@ -519,7 +519,7 @@ fn readiness_check(replica: Replica) -> health::ReadinessCheck {
             return vec!["the control plane's Raft group to form".into()];
         }
         let catching_up = || (!status.is_ready).then(|| "the directory to catch up with the other nodes".to_owned());
-        replica.describe_quorum_wait().or_else(catching_up).into_iter().collect()
+        replica.describe_quorum_wait().or_else(|| replica.describe_floor_wait()).or_else(catching_up).into_iter().collect()
     })
 }
 

@@ -83,6 +83,8 @@ impl<C: Controller> Job for LeaderOnlyJob<C> {
 pub(crate) fn idle_reason(cx: &Context, runs_on_hold: bool) -> Option<&'static str> {
     if !cx.directory.raft_replica().is_leader() {
         Some(NOT_LEADER)
+    } else if !cx.directory.raft_replica().has_floor_format() {
+        Some("idle: the directory's format is being raised")
     } else if !matches!(cx.directory_verification.routing_blocker(&cx.directory), Ok(None)) {
         Some("idle: the directory is being compared with the cells")
     } else if !runs_on_hold && !matches!(cx.directory_verification.hold_reason(&cx.directory), Ok(None)) {

@@ -71,8 +71,8 @@ impl StateMachine for DirectoryMachine {
         format::NEWEST
     }
 
-    fn allows_large_commands(&self, format: u8) -> bool {
-        format >= format::V12
+    fn floor_format(&self) -> u8 {
+        bulkhead_model::upgrade_floor::DIRECTORY_FORMAT_FLOOR
     }
 
     fn is_on_trial(&self) -> bool {

@@ -1,12 +1,14 @@
 //! The Raft group's format version: the newest data format that all of its members can read.
 //!
-//! The version starts at [`BASE_FORMAT_VERSION`] and never decreases. It is raised by a log entry, and only to a format
-//! that every member reports that it can read. The leader rejects commands in newer formats, so no member ever receives
-//! a command that it cannot read. A node whose build cannot read the group's version does not start, cannot be added to
-//! the group, and does not install the group's checkpoints. This module must not depend on the contents of the formats.
+//! The version starts at [`BASE_FORMAT_VERSION`] and never decreases. It is raised by a log entry, either to a format
+//! that every member reports that it can read, or to the [floor](crate::floor). The leader rejects commands in newer
+//! formats, so no member ever receives a command that it cannot read. A node whose build cannot read the group's
+//! version does not start, cannot be added to the group, and does not install the group's checkpoints. This module must
+//! not depend on the contents of the formats.
 
 use crate::record::append_unversioned;
 use crate::{
+    floor,
     identity::NodeIdentity,
     limits::DEFAULT_PROPOSAL_TIMEOUT,
     machine::{StateMachine, StoreError},
@@ -15,6 +17,7 @@ use crate::{
     types::{Command, Raft},
 };
 use bulkhead_model::Timestamp;
+use openraft::async_runtime::watch::WatchReceiver as _;
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeSet, sync::Arc};
 use tokio::{sync::watch, time};
@@ -32,7 +35,7 @@ const INTERNAL_FORMAT_V1: u8 = 1;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct RaiseFormatVersion {
     pub to: u8,
-    /// The members that reported their formats. A member that joined later may not be able to read the format.
+    /// The members whose formats were considered. A member that joined later may not be able to read the format.
     pub members: BTreeSet<u64>,
 }
 
@@ -96,7 +99,7 @@ impl FormatGate {
     }
 }
 
-/// Raises the group's format version once every member can read a newer format. Acts only on the leader.
+/// Raises the group's format version once the members can read a newer format. Acts only on the leader.
 pub(crate) struct FormatVersionRaiser {
     pub raft: Raft,
     pub node: u64,
@@ -120,11 +123,8 @@ impl FormatVersionRaiser {
                 continue;
             }
 
-            if may_raise_version(current_version, &*self.format_gate.machine)
-                && let Some(raise_command) =
-                    plan_version_raise(current_version, self.format_gate.machine.newest_format(), &member_formats)
-            {
-                tracing::info!(to = raise_command.to, "all members read a newer format: the group's version is raised");
+            if let Some(raise_command) = self.plan_raise(current_version, &member_formats) {
+                tracing::info!(from = current_version, to = raise_command.to, "raising the group's format version");
                 let command = Command(raise_command.encode().into());
                 match time::timeout(DEFAULT_PROPOSAL_TIMEOUT, self.raft.client_write(command)).await {
                     Ok(Ok(_)) => {}
@@ -133,6 +133,20 @@ impl FormatVersionRaiser {
                 }
             }
         }
+    }
+
+    fn plan_raise(&self, current_version: u8, member_formats: &[(u64, Option<u8>)]) -> Option<RaiseFormatVersion> {
+        let machine = &*self.format_gate.machine;
+        let floor = machine.floor_format();
+        let unanimous_raise = plan_version_raise(current_version, machine.newest_format(), member_formats)
+            .filter(|raise_command| raise_command.to >= floor && may_raise_version(current_version, machine));
+        if unanimous_raise.is_some() || current_version >= floor {
+            return unanimous_raise;
+        }
+
+        let stored_membership = self.raft.metrics().borrow_watched().membership_config.clone();
+        floor::majority_reads(floor, stored_membership.membership(), member_formats)
+            .then(|| RaiseFormatVersion { to: floor, members: member_formats.iter().map(|(id, _)| *id).collect() })
     }
 }
 

@@ -4,7 +4,7 @@
 //! This module must treat the stored data as opaque.
 
 use crate::{
-    limits::{LEADER_RETRY_DELAY, LEGACY_ENTRY_BYTES_MAX, RAFT_ENTRY_BYTES_MAX, STEP_DOWN_TIMEOUT},
+    limits::{LEADER_RETRY_DELAY, RAFT_ENTRY_BYTES_MAX, STEP_DOWN_TIMEOUT},
     machine::{StateMachine, StateObserver},
     medium::{Backend, StorageMedium},
     membership::{MembershipError, MembershipManager, leader_candidates},
@@ -97,7 +97,8 @@ pub struct RaftStatus {
     pub voters: Vec<NodeId>,
     /// The slot of each member. While a voter is replaced, the old and the new node have the same one.
     pub slots: BTreeMap<NodeId, Slot>,
-    /// Whether this node has caught up with what was committed before it started, and knows a leader.
+    /// Whether this node has caught up with what was committed before it started, knows a leader, and has the
+    /// [floor](StateMachine::floor_format)'s format.
     pub is_ready: bool,
     /// This node has lost its data or was expelled by a recovery. It does not participate in the group and must be
     /// replaced.
@@ -170,8 +171,7 @@ impl Replica {
     }
 
     /// Like [`Replica::form_group`], but only `voter_count` of the members vote, spread over the AZs. Call it on the
-    /// first member, and retry on the leader after a failure. All members vote if each has its own AZ, or if the build
-    /// of any member does not support slots.
+    /// first member, and retry on the leader after a failure. All members vote if each has its own AZ.
     ///
     /// # Errors
     /// Fails in the same cases as [`Replica::form_group`], and if the members without a vote could not be added.
@@ -206,13 +206,12 @@ impl Replica {
                 return Err(ProposeError::NotExecuted(MUST_BE_REPLACED_MESSAGE.into()));
             }
 
-            let format_gate = &self.inner.format_gate;
-            let allows_large = format_gate.machine.allows_large_commands(format_gate.machine.format_of(&command));
-            let max_bytes = if allows_large { RAFT_ENTRY_BYTES_MAX } else { LEGACY_ENTRY_BYTES_MAX };
-            if command.len() > max_bytes {
-                return Err(ProposeError::TooLarge { bytes: command.len(), max: max_bytes });
+            if command.len() > RAFT_ENTRY_BYTES_MAX {
+                return Err(ProposeError::TooLarge { bytes: command.len(), max: RAFT_ENTRY_BYTES_MAX });
             }
-            if let Some(reason) = format_gate.rejection_reason(&command) {
+
+            self.pass_barrier(deadline).await.map_err(ProposeError::NotExecuted)?;
+            if let Some(reason) = self.inner.format_gate.rejection_reason(&command) {
                 return Err(ProposeError::NotExecuted(reason));
             }
             self.inner.proposer.propose(command, deadline).await
@@ -255,6 +254,7 @@ impl Replica {
                 return Err(ReadError(MUST_BE_REPLACED_MESSAGE.into()));
             }
 
+            self.pass_barrier(deadline).await.map_err(ReadError)?;
             match self.inner.read_queue.read_index(deadline).await {
                 Ok(position) => break position,
                 Err(reason) if self.inner.env.clock.now() + LEADER_RETRY_DELAY >= deadline => {
@@ -313,7 +313,7 @@ impl Replica {
 
     /// Returns the status of the group as this node sees it.
     pub fn status(&self) -> RaftStatus {
-        let is_ready = self.inner.status.borrow().is_ready;
+        let is_ready = self.inner.status.borrow().is_ready && self.has_floor_format();
         let raft_metrics = self.inner.raft.metrics().borrow_watched().clone();
         status_from_metrics(&raft_metrics, is_ready, self.inner.server.must_be_replaced())
     }
@@ -496,7 +496,7 @@ impl Replica {
             leader_ops: &peer_server.leader_ops,
             identity: format_gate.identity(node.0, peer_server.incarnation, env.clock.machine_time()),
             peer_rpc: peers,
-            format_version: format_gate.store.format_version(),
+            format_version: format_gate.store.format_version().max(format_gate.machine.floor_format()),
             machine: &*format_gate.machine,
             env,
         }

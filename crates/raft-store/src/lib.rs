@@ -19,6 +19,7 @@ mod data_directory;
 mod divergence;
 mod expelled_state;
 mod expulsion;
+mod floor;
 mod format_version;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;

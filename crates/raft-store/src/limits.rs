@@ -3,11 +3,8 @@
 
 use std::time::Duration;
 
-/// The size in bytes of the largest command that this build stores and receives.
+/// The size in bytes of the largest command that a node stores and receives.
 pub const RAFT_ENTRY_BYTES_MAX: usize = (4 << 20) + (64 << 10);
-/// The largest command that all builds accept. See
-/// [`StateMachine::allows_large_commands`](crate::StateMachine::allows_large_commands).
-pub const LEGACY_ENTRY_BYTES_MAX: usize = (1 << 20) + (64 << 10);
 /// The maximum number of entries in one append to a follower.
 pub const APPEND_ENTRIES_MAX: u64 = 1024;
 /// The maximum size of one append to a follower, in bytes. The entry that reaches the limit is the last one included.

@@ -93,25 +93,25 @@ pub trait StateMachine: Send + Sync + 'static {
         1
     }
 
+    /// The oldest format in which a group serves requests. A group with an older one only replays its log, until a
+    /// majority of its voters can read this one.
+    fn floor_format(&self) -> u8 {
+        1
+    }
+
     /// Returns whether this build may still be rolled back. If so, an existing Raft group does not raise its format
     /// version, so that the previous build can read everything that is written.
     fn is_on_trial(&self) -> bool {
         false
     }
 
-    /// Returns whether every build that can read `format` accepts commands larger than
-    /// [`LEGACY_ENTRY_BYTES_MAX`](crate::limits::LEGACY_ENTRY_BYTES_MAX).
-    fn allows_large_commands(&self, _format: u8) -> bool {
+    /// Returns whether the members of a group with several nodes in an AZ get [slots](crate::Slot).
+    fn uses_slots(&self) -> bool {
         false
     }
 
-    /// Returns whether every build that can read `format` also understands a membership with [slots](crate::Slot).
-    fn allows_slots(&self, _format: u8) -> bool {
-        false
-    }
-
-    /// Returns whether every build that can read `format` revokes read leases before it appends a command.
-    fn allows_read_leases(&self, _format: u8) -> bool {
+    /// Returns whether the leader may grant read leases.
+    fn uses_read_leases(&self) -> bool {
         false
     }
 

@@ -70,7 +70,7 @@ pub(crate) struct MembershipManager<'a> {
     /// This node's identity.
     pub identity: NodeIdentity,
     pub peer_rpc: &'a PeerRpc,
-    /// The newest data format that all members of the group can read.
+    /// The data format that every member must be able to read.
     pub format_version: u8,
     pub machine: &'a dyn StateMachine,
     pub env: &'a Env,
@@ -102,8 +102,7 @@ impl MembershipManager<'_> {
         let identity_results =
             futures::future::join_all(members.iter().map(|member| self.fetch_identity(member))).await;
         let identities = identity_results.into_iter().collect::<Result<Vec<_>, _>>().map_err(FormGroupError)?;
-        let uses_slots = has_non_voting_members
-            && identities.iter().all(|identity| self.machine.allows_slots(identity.newest_format));
+        let uses_slots = has_non_voting_members && self.machine.uses_slots();
 
         let peers = members.iter().zip(identities).map(|(member, identity)| {
             (
@@ -195,7 +194,7 @@ impl MembershipManager<'_> {
             let newest_format = identity.newest_format;
             let format_version = self.format_version;
             return Err(format!(
-                "node {} reads formats up to {newest_format}, but the group has {format_version}",
+                "node {} reads formats up to {newest_format}, but the group needs {format_version}",
                 member.node
             ));
         }
@@ -293,7 +292,7 @@ impl MembershipManager<'_> {
         let has_non_voting_members = slots::assigned_slots(membership).len() > membership.voter_ids().count();
         let requires_slots = has_non_voting_members || slots::was_formed_with_slots(membership);
         let azs = next_members.iter().filter_map(|id| Some(&membership.get_node(id)?.az));
-        if !(requires_slots || self.machine.allows_slots(self.format_version) && slots::has_duplicate_az(azs)) {
+        if !(requires_slots || self.machine.uses_slots() && slots::has_duplicate_az(azs)) {
             return Ok(None);
         }
         if let Some(id) = next_members.iter().find(|id| membership.get_node(id).is_none()) {

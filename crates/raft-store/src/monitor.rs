@@ -71,7 +71,9 @@ impl RaftMonitor {
 
         loop {
             let raft_metrics = metrics_receiver.borrow_and_update().clone();
-            has_caught_up = has_caught_up || self.has_caught_up_since_start(&raft_metrics);
+            has_caught_up = has_caught_up
+                || self.has_caught_up_since_start(&raft_metrics)
+                    && self.server.leader_ops.format_gate.has_floor_format();
             self.status.send_if_modified(|status| {
                 let new_status = status_from_metrics(&raft_metrics, has_caught_up, self.server.must_be_replaced());
                 let has_changed = *status != new_status;

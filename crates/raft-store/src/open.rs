@@ -207,7 +207,7 @@ fn start_state_maintenance(
 fn raft_config(machine: &dyn StateMachine) -> openraft::Config {
     // Start an election earlier by the time for which its winner waits for the read leases of the failed leader. An
     // election starts after the sum of two timeouts, so each is reduced by half of that time.
-    let reduction = if read_leases::may_exist(machine) { READ_LEASE_WAIT / 2 } else { Duration::ZERO };
+    let reduction = if machine.uses_read_leases() { READ_LEASE_WAIT / 2 } else { Duration::ZERO };
     let to_millis = |duration: Duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
     openraft::Config {
         cluster_name: "bulkhead".into(),

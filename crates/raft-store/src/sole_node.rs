@@ -55,18 +55,19 @@ impl Replica {
     /// Also returns if the replica stops, or if its build may not raise the format version.
     async fn wait_until_ready_in_newest_format(&self) {
         let mut status = self.watch_status();
-        let is_ready = status
-            .wait_for(|status| status.is_ready || status.fatal_error.is_some())
-            .await
-            .is_ok_and(|status| status.is_ready);
-
-        let machine = &self.inner.format_gate.machine;
-        if !is_ready || !may_raise_version(self.format_version(), &**machine) {
+        let has_leader = status.wait_for(|status| status.leader.is_some() || status.fatal_error.is_some()).await;
+        if !has_leader.is_ok_and(|status| status.fatal_error.is_none()) {
             return;
         }
 
         // The leader raises the version after a round of status reports.
         self.exchange_status_now().await;
+        let is_ready = status.wait_for(|status| status.is_ready || status.fatal_error.is_some()).await;
+        let machine = &self.inner.format_gate.machine;
+        if !is_ready.is_ok_and(|status| status.is_ready) || !may_raise_version(self.format_version(), &**machine) {
+            return;
+        }
+
         let mut applied = self.watch_applied();
         while self.format_version() < machine.newest_format() && applied.changed().await.is_ok() {}
     }

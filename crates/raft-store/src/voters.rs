@@ -16,8 +16,8 @@ use tokio::time::timeout;
 
 impl Replica {
     /// Promotes learners as needed to keep `voter_count` voters. Acts only while this node is the leader and the
-    /// group's format version is at least `min_format_version`. Runs until the replica stops.
-    pub fn maintain_voters(self, voter_count: usize, min_format_version: u8) -> BoxFuture<'static, ()> {
+    /// group has the floor's format. Runs until the replica stops.
+    pub fn maintain_voters(self, voter_count: usize) -> BoxFuture<'static, ()> {
         Box::pin(async move {
             let mut peer_newest_formats = self.inner.server.status_reports.peer_newest_formats.subscribe();
             let mut missed_rounds = BTreeMap::new();
@@ -30,7 +30,7 @@ impl Replica {
                 missed_rounds = peer_newest_formats.borrow_and_update().iter().map(count_missed_rounds).collect();
 
                 if self.has_leader_lease()
-                    && self.format_version() >= min_format_version
+                    && self.has_floor_format()
                     && let Err(error) =
                         self.promote_learner_if_due(voter_count, &missed_rounds, previously_committed).await
                 {

@@ -11,7 +11,7 @@ use bulkhead_model::{
     api::cell::{JobFailure, JobState, JobStatus},
     backoff,
 };
-use futures::future::OptionFuture;
+use futures::future::{BoxFuture, FutureExt as _, OptionFuture, Shared};
 use parking_lot::Mutex;
 use std::{collections::BTreeMap, fmt::Display, sync::Arc, time::Duration};
 use tokio::sync::Notify;
@@ -65,13 +65,14 @@ impl<const N: usize> From<[(&'static str, u64); N]> for JobProgress {
 #[derive(Clone)]
 pub struct JobRunner {
     is_busy: Arc<dyn Fn() -> bool + Send + Sync>,
+    start_condition: Option<Shared<BoxFuture<'static, ()>>>,
     env: Env,
     statuses: Arc<Mutex<BTreeMap<&'static str, JobStatus>>>,
 }
 
 impl JobRunner {
     pub fn new(env: Env) -> Self {
-        Self { is_busy: Arc::new(|| false), env, statuses: Arc::default() }
+        Self { is_busy: Arc::new(|| false), start_condition: None, env, statuses: Arc::default() }
     }
 
     /// Slows down the jobs that [yield to tenant traffic](Job::YIELDS_TO_TRAFFIC) while `is_busy` returns true.
@@ -80,7 +81,13 @@ impl JobRunner {
         Self { is_busy: Arc::new(is_busy), ..self }
     }
 
-    /// Starts a job. Its first step begins at once.
+    /// Returns a runner whose jobs take their first step when `condition` has resolved. Both runners list all jobs.
+    #[must_use]
+    pub fn after(&self, condition: impl Future<Output = ()> + Send + 'static) -> Self {
+        Self { start_condition: Some(condition.boxed().shared()), ..self.clone() }
+    }
+
+    /// Starts a job.
     pub fn start<J: Job>(&self, job: J) {
         let status = JobStatus {
             job: J::NAME.to_owned(),
@@ -109,6 +116,8 @@ impl JobRunner {
 
     async fn run_job<J: Job>(&self, mut job: J) {
         let _exit_guard = ExitGuard { runner: self, job_name: J::NAME };
+        OptionFuture::from(self.start_condition.clone()).await;
+
         let wake_signal = job.wake_signal();
         while !job.is_finished() {
             let notified = OptionFuture::from(wake_signal.as_deref().map(Notify::notified));

@@ -1,5 +1,5 @@
 //! Imitates different builds of Bulkhead with the current code. The simulated builds differ only in which index formats
-//! they report to their Raft group as supported.
+//! they report to their Raft group as supported, and in whether they give slots to its members.
 
 use bulkhead_cell_index::apply::IndexStateMachine;
 use bulkhead_raft_store::{ApplyOutput, StateColumnFamily, StateMachine, StateReader, StoreError};
@@ -8,8 +8,9 @@ use std::sync::{
     atomic::{AtomicBool, Ordering},
 };
 
-/// The last index format that predates node slots. In later formats, a node's slot determines which chunks it stores.
-pub const FORMAT_BEFORE_SLOTS: u8 = 13;
+/// The index format of the old simulated build. That build forms its cells without slots, in which all nodes vote: such
+/// cells were stamped before index format 14, and still exist.
+pub const OLD_FORMAT: u8 = bulkhead_model::upgrade_floor::INDEX_FORMAT_FLOOR;
 
 pub struct SimulatedBuild {
     pub index: IndexStateMachine,
@@ -32,16 +33,16 @@ impl StateMachine for SimulatedBuild {
         self.index.families()
     }
 
-    fn allows_large_commands(&self, format: u8) -> bool {
-        self.index.allows_large_commands(format)
+    fn floor_format(&self) -> u8 {
+        self.index.floor_format()
     }
 
-    fn allows_slots(&self, format: u8) -> bool {
-        self.index.allows_slots(format)
+    fn uses_slots(&self) -> bool {
+        self.index.uses_slots() && self.newest_format != OLD_FORMAT
     }
 
-    fn allows_read_leases(&self, format: u8) -> bool {
-        self.index.allows_read_leases(format)
+    fn uses_read_leases(&self) -> bool {
+        self.index.uses_read_leases()
     }
 
     fn write_scope(&self, command: &[u8]) -> Option<bulkhead_raft_store::ReadScope> {

@@ -22,7 +22,7 @@ pub struct CellLayout {
     pub nodes_per_az: usize,
     /// `None` if all nodes vote.
     pub voter_count: Option<usize>,
-    /// The cell is formed with index format 13, and each node is upgraded when it first restarts.
+    /// The cell is formed by the old simulated build, and each node is upgraded when it first restarts.
     pub has_old_index_format: bool,
     /// The number of disks in addition to the index disk.
     pub data_disk_count: usize,

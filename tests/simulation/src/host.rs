@@ -4,7 +4,7 @@
 //! A crash drops the runtime, and so stops every task between two of its awaits.
 
 use crate::{
-    builds::{FORMAT_BEFORE_SLOTS, SimulatedBuild},
+    builds::{OLD_FORMAT, SimulatedBuild},
     cell_layout::CellLayout,
     clocks::LocalTime,
     coding::raw_space,
@@ -331,7 +331,7 @@ impl Host {
             chunk_disk: self.chunk_disk.clone(),
             disk_slots: self.disk_slots.clone(),
             layout: self.layout,
-            newest_format: if has_old_index_format { FORMAT_BEFORE_SLOTS } else { format::NEWEST_FORMAT },
+            newest_format: if has_old_index_format { OLD_FORMAT } else { format::NEWEST_FORMAT },
             client: Client::with_transport(
                 Arc::new(SimTransport { host: self.id, network: network.clone() }),
                 Some(&token()),

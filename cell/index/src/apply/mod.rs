@@ -180,16 +180,16 @@ impl StateMachine for IndexStateMachine {
         format::NEWEST_FORMAT
     }
 
-    fn allows_large_commands(&self, format: u8) -> bool {
-        format >= format::V14
+    fn floor_format(&self) -> u8 {
+        bulkhead_model::upgrade_floor::INDEX_FORMAT_FLOOR
     }
 
-    fn allows_slots(&self, format: u8) -> bool {
-        format >= format::V14
+    fn uses_slots(&self) -> bool {
+        true
     }
 
-    fn allows_read_leases(&self, format: u8) -> bool {
-        format >= format::V15
+    fn uses_read_leases(&self) -> bool {
+        true
     }
 
     fn write_scope(&self, command: &[u8]) -> Option<bulkhead_raft_store::ReadScope> {

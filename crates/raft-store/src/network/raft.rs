@@ -94,12 +94,10 @@ impl PeerClient {
             checksums,
         };
 
-        let resumable_result = if total_bytes > CHECKPOINT_CALL_BYTES_MAX { Some(transfer.run().await) } else { None };
-        let vote = match resumable_result {
-            None | Some(Err(TransferError::Unsupported)) => {
-                self.stream_checkpoint(&header, checkpoint, &log_pin).await?
-            }
-            Some(result) => result?,
+        let vote = if total_bytes > CHECKPOINT_CALL_BYTES_MAX {
+            transfer.run().await?
+        } else {
+            self.stream_checkpoint(&header, checkpoint, &log_pin).await?
         };
 
         log_pin.mark_installed();

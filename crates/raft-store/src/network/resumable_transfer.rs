@@ -23,7 +23,6 @@ use bulkhead_service::{
     env::Tasks,
 };
 use futures::{StreamExt as _, TryStreamExt as _, stream};
-use http::StatusCode;
 use parking_lot::Mutex;
 use std::{collections::BTreeMap, fs::File, io, os::unix::fs::FileExt as _};
 use tokio::time::sleep;
@@ -31,8 +30,6 @@ use tokio::time::sleep;
 /// Why a transfer did not finish.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum TransferError {
-    #[error("the receiver's build cannot resume transfers")]
-    Unsupported,
     #[error("the receiver restarted too often")]
     ReceiverRestarted,
     #[error("the log after the checkpoint is no longer kept")]
@@ -66,8 +63,7 @@ impl CheckpointTransfer<'_> {
     /// Sends the checkpoint and waits for its installation. Returns the receiver's vote.
     pub async fn run(&self) -> Result<Vote, TransferError> {
         let begin_call = TransferCall::Begin(Box::new(self.header.clone()));
-        // These calls are not retried, so that the log is not pinned for a node that is down.
-        self.send_once(&TransferCall::CheckSupport).await?;
+        // This call is not retried, so that the log is not pinned for a node that is down.
         self.send_once(&begin_call).await?;
         for _ in 0..CHECKPOINT_SEND_ATTEMPTS_MAX {
             match self.send_and_install().await {
@@ -171,12 +167,7 @@ impl CheckpointTransfer<'_> {
             .peer_rpc
             .post(self.target, self.peer, path::RESUMABLE_CHECKPOINT, body, CHECKPOINT_SEND_STALL_TIMEOUT)
             .await;
-        let response = response.map_err(CallError::from)?;
-        if response.status() == StatusCode::NOT_FOUND {
-            return Err(TransferError::Unsupported);
-        }
-
-        let reply = peers::decode_response(response)?;
+        let reply = peers::decode_response(response.map_err(CallError::from)?)?;
         self.log_pin.record_progress();
         if reply == TransferReply::NotBegun { Err(TransferError::ReceiverRestarted) } else { Ok(reply) }
     }

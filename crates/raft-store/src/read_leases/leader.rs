@@ -1,6 +1,6 @@
 //! Grants leases, and revokes them before a write.
 
-use super::{LeaseError, LeaseRequest, LeaseResponse, ReadScope, may_exist};
+use super::{LeaseError, LeaseRequest, LeaseResponse, ReadScope};
 use crate::{
     limits::{
         LEASE_PAUSE_AFTER_SLOW_REVOCATION, LEASE_PAUSE_AFTER_WRITE, LEASE_REVOCATION_SLOW_AFTER, LEASED_SCOPES_MAX,
@@ -137,7 +137,7 @@ impl LeaderOps {
         }
 
         let mut state = self.granted_leases.state.lock();
-        if state.vote.replace(vote) != Some(vote) && may_exist(&*self.format_gate.machine) {
+        if state.vote.replace(vote) != Some(vote) && self.format_gate.machine.uses_read_leases() {
             let expires_at = self.env.clock.now() + READ_LEASE_WAIT;
             for (node, _) in metrics.membership_config.membership().nodes() {
                 state.holders.entry(*node).or_default().leases.insert(None, expires_at);
@@ -213,7 +213,8 @@ impl LeaderOps {
         let mut state = self.granted_leases.state.lock();
         state.remove_expired(now);
 
-        let is_allowed = self.format_gate.machine.allows_read_leases(self.format_gate.store.format_version())
+        let is_allowed = self.format_gate.machine.uses_read_leases()
+            && self.format_gate.has_floor_format()
             && state.holders.get(&node).is_none_or(|holder| holder.refused_until <= Some(now))
             && state.is_quiet(None, now);
         scopes.retain(|scope| is_allowed && state.is_quiet(Some(*scope), now));

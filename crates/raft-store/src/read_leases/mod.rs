@@ -18,18 +18,12 @@ mod leader;
 pub(crate) use holder::{HeldLeases, renew_leases};
 pub(crate) use leader::GrantedLeases;
 
-use crate::{machine::StateMachine, network::CallError, read_index::FollowerVote, types::TypeConfig};
+use crate::{network::CallError, read_index::FollowerVote, types::TypeConfig};
 use openraft::errors::Fatal;
 use serde::{Deserialize, Serialize};
 
 /// A part of the state that can be leased by itself. Where it is optional, `None` stands for the whole state.
 pub type ReadScope = u64;
-
-/// Returns whether an earlier leader may have granted leases. The group's format version cannot tell, because this node
-/// may not have applied its latest change.
-pub(crate) fn may_exist(machine: &dyn StateMachine) -> bool {
-    machine.allows_read_leases(machine.newest_format())
-}
 
 /// Why leases were not granted or revoked.
 #[derive(Debug, thiserror::Error)]

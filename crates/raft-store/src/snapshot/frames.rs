@@ -3,7 +3,7 @@
 //! ```text
 //! version (1) | header length (4) | header | file bytes | CRC-64/NVME of the file (8) | file bytes | ...
 //! ```
-//! This stream carries small checkpoints, and all checkpoints to and from older builds. Others are sent as
+//! This stream carries small checkpoints. Others are sent as
 //! [`TransferCall`]s.
 
 use crate::{
@@ -40,8 +40,7 @@ pub(crate) struct CheckpointHeader {
 /// retry.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum TransferCall {
-    /// Checks whether the receiver supports resumable transfers. It is a separate, small request because an older
-    /// build's 404 response to a large request could be lost.
+    /// Does nothing. Only release 0.1.0 sends it, so release 0.3.0 keeps only the variant's number.
     #[serde(rename = "Probe")]
     CheckSupport,
     Begin(Box<CheckpointHeader>),

@@ -120,25 +120,6 @@ async fn interrupted_transfer_resumes_while_writes_continue() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn older_build_gets_the_checkpoint_in_one_request() {
-    async fn emulate_older_build(request: Request, next: Next) -> Response {
-        if request.uri().path() == CHECKPOINT_PATH {
-            StatusCode::NOT_FOUND.into_response()
-        } else {
-            next.run(request).await
-        }
-    }
-
-    let (mut cluster, leader, stopped) = cluster_with_stopped_follower().await;
-    write_until_purged(&cluster, leader, "").await;
-    cluster.wrap_peer_api = Box::new(|api| api.layer(from_fn(emulate_older_build)));
-
-    let follower = cluster.start_node(stopped).await;
-    assert_caught_up(&cluster, follower, "").await;
-    cluster.stop().await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
 async fn follower_slower_than_the_writes_does_not_pin_the_log() {
     let (mut cluster, leader, stopped) = cluster_with_stopped_follower().await;
     let link = FaultyLink::attach_to_new_nodes(&mut cluster, 0, 0);

@@ -233,7 +233,7 @@ pub fn is_log_purged(node: &Node) -> bool {
 #[tokio::test(flavor = "multi_thread")]
 async fn command_above_the_log_entry_size_limit_is_rejected() {
     let cluster = Cluster::start_three_node_group(u64::MAX).await;
-    let oversized_command = bytes::Bytes::from(vec![0; bulkhead_raft_store::limits::LEGACY_ENTRY_BYTES_MAX + 1]);
+    let oversized_command = bytes::Bytes::from(vec![0; bulkhead_raft_store::limits::RAFT_ENTRY_BYTES_MAX + 1]);
     let result = cluster.node(1).replica.propose(oversized_command, deadline()).await;
     assert!(matches!(result, Err(ProposeError::TooLarge { .. })));
     cluster.stop().await;

@@ -3,6 +3,7 @@
 mod catching_up;
 mod cluster;
 mod damage;
+mod floor;
 mod guarantees;
 mod hung;
 mod membership_changes;

@@ -25,7 +25,7 @@ impl StateMachine for LeasingMachine {
         1
     }
 
-    fn allows_read_leases(&self, _format: u8) -> bool {
+    fn uses_read_leases(&self) -> bool {
         true
     }
 

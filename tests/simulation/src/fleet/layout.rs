@@ -47,7 +47,7 @@ pub struct FleetLayout {
     has_dedicated_index_disk: bool,
     pub voter_count: Option<u32>,
     pub inline_bytes_cap: Option<u64>,
-    /// Whether the cell was formed by a build with index format 13, in which all nodes vote.
+    /// Whether the cell was formed by the old simulated build, so that all nodes vote.
     pub has_old_index_format: bool,
     /// Whether the control plane is in the first region, so that its built-in worker may transfer data. Otherwise it is
     /// outside both regions.

@@ -13,7 +13,7 @@ use super::{
     world::WorldHandle,
 };
 use crate::{
-    builds::FORMAT_BEFORE_SLOTS,
+    builds::OLD_FORMAT,
     disk_slots::DiskSlots,
     host::{CrashKind, TOKEN, token},
     net::{HostId, PEER_PORT, S3_PORT, host_address},
@@ -70,7 +70,7 @@ pub struct SimulatedProvisioner {
 impl SimulatedProvisioner {
     pub fn new(layout: FleetLayout, has_endpoints: bool, world: WorldHandle) -> Self {
         let (cells, large_cell, retired_nodes) = Default::default();
-        let old_format = if layout.has_old_index_format { FORMAT_BEFORE_SLOTS } else { format::NEWEST_FORMAT };
+        let old_format = if layout.has_old_index_format { OLD_FORMAT } else { format::NEWEST_FORMAT };
         let installer = Arc::new(BuildInstaller::new(world.clone(), layout.control_plane_hosts()[0], old_format));
         Self {
             layout,

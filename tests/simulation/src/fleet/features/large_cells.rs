@@ -3,7 +3,7 @@
 
 use super::{Action, Actor, Feature, Invariant, disks, objects, outages::run_with_outage, upgrades};
 use crate::{
-    builds::FORMAT_BEFORE_SLOTS,
+    builds::OLD_FORMAT,
     final_checks::required_chunks,
     fleet::{
         layout::{FIVE_VOTERS_STEP, LARGE_CELL_NODES, NEW_LARGE_CELL_STEP, OLD_LARGE_CELL_STEP, THREE_VOTERS_STEP},
@@ -109,7 +109,7 @@ async fn run_new_cell_scenario(fleet: &Fleet) {
 async fn run_old_cell_scenario(fleet: &Fleet) {
     write_objects(fleet, OBJECT_COUNT).await;
     let replica = list_running_nodes(fleet).await.swap_remove(0).replica;
-    assert_eq!(replica.format_version(), FORMAT_BEFORE_SLOTS);
+    assert_eq!(replica.format_version(), OLD_FORMAT);
 
     let topology = Topology::new(replica.status().members);
     let with_replica_nodes = |chunk| (chunk, topology.replica_nodes(chunk).iter().map(|member| member.node).collect());
@@ -142,8 +142,7 @@ async fn list_running_nodes(fleet: &Fleet) -> Vec<Node> {
     running_nodes.await
 }
 
-/// Stores objects in the `STANDARD` class, the only one that a cell with the old index format supports. Every write
-/// must succeed.
+/// Stores objects in the `STANDARD` class. Every write must succeed.
 async fn write_objects(fleet: &Fleet, count: usize) {
     let bucket = objects::versioned_bucket(0);
     if fleet.history().writes.is_empty() {
