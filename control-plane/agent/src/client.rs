@@ -4,6 +4,7 @@
 use super::report;
 use bulkhead_hosting::{
     builds::{self, PendingInstall},
+    cold_start,
     error::{HostError, io_error_at},
     files::write_atomically,
     host_dir::HostDir,
@@ -113,7 +114,9 @@ impl ControlPlaneClient {
         sources: &[SocketAddr],
         path: &str,
     ) -> Result<(), HostError> {
-        for build in required_builds {
+        let required_builds: Vec<_> =
+            required_builds.iter().map(|build| cold_start::build_to_run(&self.host_dir, build)).collect();
+        for build in &required_builds {
             let mut result = Ok(());
             for source in sources {
                 let Some(pending_install) = PendingInstall::start(&self.host_dir, build)? else { break };

@@ -127,6 +127,7 @@ async fn run(arguments: Arguments) -> anyhow::Result<()> {
         listener.with_context(|| format!("cannot listen on {address}"))?;
     }
 
+    crate::retire_old_builds(&host_dir).await;
     let initial_control_plane_addresses = identity.control_plane_addresses.clone();
     let agent = Agent::new(host_dir, identity, arguments.overrides, env.clone());
     let agent = if arguments.container { agent.in_container() } else { agent };

@@ -17,7 +17,7 @@ use super::{
 use crate::limits::LOG_BYTES_MAX;
 use bulkhead_hosting::{
     bootstrap::{self, BootstrapMode},
-    builds, endpoint_file,
+    builds, cold_start, endpoint_file,
     error::{HostError, io_error_at},
     files::write_atomically,
     host_dir::{self, HostDir, HostIdentity},
@@ -266,6 +266,10 @@ impl Agent {
     /// from an older snapshot.
     fn with_running_builds(&self, desired_state: &HostDesiredState) -> Result<HostDesiredState, HostError> {
         let mut desired_state = desired_state.clone();
+        for build in desired_state.builds.by_process.values_mut().chain([&mut desired_state.default_build]) {
+            *build = cold_start::build_to_run(&self.host_dir, build).to_owned();
+        }
+
         for process in self.process_manager.list()?.into_iter().filter(ProcessRecord::is_alive) {
             if let Some(build) = process
                 .program_dir_name()

@@ -7,7 +7,7 @@
 use super::{client::ControlPlaneClient, report};
 use anyhow::Context as _;
 use bulkhead_hosting::{
-    builds,
+    builds, cold_start,
     error::HostError,
     host_dir::{self, HostDir},
     limits::{DOWNLOAD_RETRY_PAUSE, RECONCILE_INTERVAL, REPORT_POLL_INTERVAL},
@@ -26,7 +26,7 @@ use bulkhead_service::{
     shutdown,
     tls::{TlsConfig, TransportSecurity},
 };
-use http::{Method, StatusCode};
+use http::Method;
 use parking_lot::Mutex;
 use serde::Deserialize;
 use std::{
@@ -115,6 +115,7 @@ pub async fn run(host_dir: HostDir, config_file: PathBuf, env: Env) -> anyhow::R
 
     anyhow::ensure!(!control_plane_addresses.is_empty(), "no control plane address is configured");
     builds::install_running_program(&host_dir, builds::open_running_program()?)?;
+    crate::retire_old_builds(&host_dir).await;
     let supervisor = Supervisor {
         desired_state: Mutex::new(host_dir::read_json(&host_dir.file_path(DESIRED_STATE_FILE))?),
         process_manager: ProcessManager::with_inherited_output(host_dir.file_path("run")),
@@ -182,7 +183,8 @@ impl Supervisor {
         let Some(desired_state) = self.desired_state.lock().clone() else { return Ok(()) };
         let host_dir = &self.control_plane_client.host_dir;
         let now = self.env.clock.now();
-        let build = desired_state.build.as_deref().unwrap_or(build::current_build());
+        let build =
+            cold_start::build_to_run(host_dir, desired_state.build.as_deref().unwrap_or(build::current_build()));
         let dir = builds::dir(host_dir, build)?;
 
         if !dir.is_dir() {
@@ -291,10 +293,8 @@ impl Supervisor {
         if let Some(Err(error)) =
             report::send_to_all(&self.control_plane_addresses, call, is_outdated, on_response).await
         {
-            // Start the server with a default desired state in two cases: the control plane is too old to send one
-            // (404), or the server is a control-plane node, which may be the first and have no other node to ask.
-            let may_start_without_desired_state = matches!(self.server, SupervisedServer::ControlPlane { .. })
-                || error.status() == Some(StatusCode::NOT_FOUND);
+            // A control-plane node may be the first one, and have no other node to ask.
+            let may_start_without_desired_state = matches!(self.server, SupervisedServer::ControlPlane { .. });
             if !may_start_without_desired_state || self.desired_state.lock().is_some() {
                 return Err(error.into());
             }

@@ -20,15 +20,15 @@ use bulkhead_control_plane::{
 };
 use bulkhead_hosting::{
     builds::{self, BuildInfo},
+    cold_start,
     error::io_error_at,
     host_dir::HostDir,
     limits::REPORT_POLL_INTERVAL,
-    protocol::{Host, HostState},
 };
+use bulkhead_model::upgrade_floor::FLOOR_RELEASE;
 use bulkhead_service::env::Clock;
 use clap::Subcommand;
 use std::{
-    collections::BTreeMap,
     fs::File,
     path::{Path, PathBuf},
     time::Duration,
@@ -169,22 +169,26 @@ pub async fn start(
     }
 
     let path = find_executable(&host_dir, build)?;
-    let build_info = BuildInfo::query(&path).await?;
+    let too_old = || CliError::Failed(format!("{} is not `bulkhead`, or is too old for a rollout", path.display()));
+    let build_info = BuildInfo::query(&path).await?.ok_or_else(too_old)?;
+    if initial_status.can_share_hosts && !cold_start::may_be_below_floor(&build_info.build) {
+        check_agents(api, &host_dir).await?;
+    }
+
     let program = File::open(&path).map_err(io_error_at(&path))?;
     agent_service::run_as_agent_user(&host_dir, || Ok(builds::install(&host_dir, &build_info.build, program)?))?;
 
-    let must_skip_trial = certify_in_new_cell && !initial_status.can_share_hosts && lacks_free_hosts(api).await?;
-    if must_skip_trial {
-        eprintln!(
-            "Continuing without a trial cell, because too few hosts are free and cells cannot share hosts until the \
-             upgrade is finished."
-        );
-    }
-
-    let certify_in_new_cell = certify_in_new_cell && !must_skip_trial;
     let is_already_deployed = initial_status.processes_by_build.len() == 1
         && initial_status.processes_by_build.contains_key(&build_info.build);
-    api.call_with_body(rollouts::START, &StartRollout { build_info, criteria, certify_in_new_cell }).await?;
+    let may_be_below_floor =
+        initial_status.processes_by_build.keys().any(|build| cold_start::may_be_below_floor(build));
+    match api.call_with_body(rollouts::START, &StartRollout { build_info, criteria, certify_in_new_cell }).await {
+        // The control plane that refuses is the old one, which does not know the remedy.
+        Err(CliError::Failed(reason)) if may_be_below_floor => {
+            return Err(CliError::Failed(format!("{reason}\n{}", cold_start::INSTRUCTIONS)));
+        }
+        result => result?,
+    };
     if is_already_deployed {
         eprintln!("The fleet already runs this build, so the rollout only checks it. Use --build to select another.");
     }
@@ -198,27 +202,29 @@ pub async fn start(
     }
 }
 
-/// Returns whether the fleet runs on hosts, and has too few empty ones for a copy of one of its cells.
-async fn lacks_free_hosts(api: &Connection) -> Result<bool, CliError> {
-    let all_hosts = match api.call(hosts::LIST).await {
-        Ok(all_hosts) => all_hosts,
-        // A fleet without hosts rejects the request. In any case, the control plane still attempts the trial.
-        Err(CliError::Failed(_)) => return Ok(false),
-        Err(error) => return Err(error),
-    };
-
-    let mut required_hosts = BTreeMap::<_, usize>::new();
-    for host in &all_hosts {
-        for node in &host.nodes {
-            *required_hosts.entry((&node.cell, &host.az)).or_default() += 1;
+/// Refuses a rollout unless every host's agent is known to be at or above the floor. A rollout does not upgrade agents.
+async fn check_agents(api: &Connection, host_dir: &HostDir) -> Result<(), CliError> {
+    let mut old_hosts = Vec::new();
+    for host in api.call(hosts::LIST).await? {
+        let Some(report) = host.report else { continue };
+        let is_recent = match &report.agent_build {
+            Some(build) => matches!(cold_start::is_below_floor(host_dir, build).await, Ok(false)),
+            None => false,
+        };
+        if !is_recent {
+            old_hosts.push(host.name.to_string());
         }
     }
 
-    let is_free = |host: &&Host| host.nodes.is_empty() && host.state == HostState::Serving;
-    let free_hosts: Vec<_> = all_hosts.iter().filter(is_free).collect();
-    Ok(required_hosts
-        .into_iter()
-        .any(|((_, az), count)| free_hosts.iter().filter(|host| host.az == *az).count() < count))
+    if old_hosts.is_empty() {
+        return Ok(());
+    }
+    Err(CliError::Failed(format!(
+        "the agents of {} may be older than release {FLOOR_RELEASE}; install this release there, and run `sudo \
+         systemctl restart bulkhead-host`\n{}",
+        old_hosts.join(", "),
+        cold_start::INSTRUCTIONS
+    )))
 }
 
 /// Resolves a path or a build name to an executable.

@@ -9,6 +9,7 @@ use crate::{
     limits::{BUILD_NAME_LEN_MAX, CONFIG_CHECK_TIMEOUT, UNUSED_BUILDS_KEPT},
     protocol::RunningProcess,
 };
+use bulkhead_model::upgrade_floor::{DIRECTORY_FORMAT_FLOOR, INDEX_FORMAT_FLOOR};
 use bulkhead_service::{build, durable, durable_dir};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -41,7 +42,8 @@ pub struct BuildInfo {
     pub directory_formats: FormatRange,
 }
 
-/// The range of format versions that a build can read.
+/// The range of format versions at which a build can join a running fleet. It opens older data only in a
+/// [cold start](crate::cold_start).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[schemars(rename = "Formats")]
 pub struct FormatRange {
@@ -68,27 +70,31 @@ impl FormatRange {
 }
 
 impl BuildInfo {
-    /// Describes the running program. Every build so far can read storage formats back to version 1.
+    /// Describes the running program.
     pub fn current(newest_index_format: u8, newest_directory_format: u8) -> Self {
-        let format_range = |newest| FormatRange { oldest: 1, newest };
         Self {
             build: build::current_build().into(),
-            index_formats: format_range(newest_index_format),
-            directory_formats: format_range(newest_directory_format),
+            index_formats: FormatRange { oldest: INDEX_FORMAT_FLOOR, newest: newest_index_format },
+            directory_formats: FormatRange { oldest: DIRECTORY_FORMAT_FLOOR, newest: newest_directory_format },
         }
     }
 
-    /// Runs `program` as `bulkhead about` and parses its output.
+    /// Runs `program` as `bulkhead about` and parses its output. Returns `None` if the program lacks that command.
     ///
     /// # Errors
-    /// Fails if the program cannot be run on this machine, or does not support the command.
-    pub async fn query(program: &Path) -> Result<Self, HostError> {
+    /// Fails if the program cannot be run on this machine, or prints something else.
+    pub async fn query(program: &Path) -> Result<Option<Self>, HostError> {
+        const USAGE_ERROR_STATUS: i32 = 2;
+
         let mut command = tokio::process::Command::new(program);
         command.arg0("bulkhead").arg("about").stdin(std::process::Stdio::null()).kill_on_drop(true);
         let output = tokio::time::timeout(CONFIG_CHECK_TIMEOUT, command.output()).await;
         let output = output.map_err(io::Error::other).flatten().map_err(io_error_at(program))?;
-        let reason = "the program does not report which formats it reads; it is not `bulkhead`, or is too old to \
-            support rollouts";
+        if output.status.code() == Some(USAGE_ERROR_STATUS) {
+            return Ok(None);
+        }
+
+        let reason = "the program does not report which formats it reads; it is not `bulkhead`, or cannot run here";
         serde_json::from_slice(&output.stdout)
             .map_err(|_| HostError::InvalidFile { file: program.into(), reason: reason.into() })
     }

@@ -7,6 +7,7 @@
 pub mod allocation;
 pub mod bootstrap;
 pub mod builds;
+pub mod cold_start;
 pub mod endpoint_file;
 pub mod error;
 pub mod files;

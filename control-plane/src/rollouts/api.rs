@@ -21,7 +21,7 @@ use crate::{
         routes::Routes,
     },
     limits::{
-        BAKE_SECONDS_MAX, CELL_CALL_TIMEOUT, POLL_INTERVAL, RECORD_BYTES_MAX, RECORD_BYTES_MAX_V11,
+        BAKE_SECONDS_MAX, POLL_INTERVAL, RECORD_BYTES_MAX,
         hosts::FIRST_HOST_REPORT_TIMEOUT,
         rollouts::{INITIAL_RECORD_SIZE_PERCENT_MAX, RECORD_BYTES_PER_UPDATED_PROCESS, WAVE_REQUESTS_MAX},
     },
@@ -126,12 +126,6 @@ async fn start(
     if let Some((name, _)) = standalone_server {
         return Err(HttpError::conflict(standalone_rollout_reason(&name)));
     }
-    // Wait for directory format 10, which rollouts require. A control plane that was just upgraded by hand switches to
-    // it after about a second.
-    let deadline = cx.env.clock.now() + CELL_CALL_TIMEOUT;
-    while cx.directory.raft_replica().format_version() < format::V10 && cx.env.clock.now() < deadline {
-        tokio::time::sleep(POLL_INTERVAL).await;
-    }
 
     let view = cx.directory.linearizable_view().await?;
     let cells = read::cells(&view)?;
@@ -181,7 +175,7 @@ async fn start(
         build: build_info.build,
     };
 
-    check_record_size(&rollout, &processes, cx.directory.raft_replica().format_version())?;
+    check_record_size(&rollout, &processes)?;
     Ok((StatusCode::ACCEPTED, propose_command(State(cx), RolloutCommand::StartRollout(Box::new(rollout))).await?))
 }
 
@@ -222,9 +216,8 @@ fn check_trial_cells(
 }
 
 /// Rejects a rollout whose record would outgrow a Raft entry before every process is upgraded.
-fn check_record_size(rollout: &BuildRollout, processes: &[Process], directory_format: u8) -> Result<(), HttpError> {
-    let max_bytes = if directory_format >= format::V12 { RECORD_BYTES_MAX } else { RECORD_BYTES_MAX_V11 };
-    let max_bytes = max_bytes * INITIAL_RECORD_SIZE_PERCENT_MAX / 100;
+fn check_record_size(rollout: &BuildRollout, processes: &[Process]) -> Result<(), HttpError> {
+    let max_bytes = RECORD_BYTES_MAX * INITIAL_RECORD_SIZE_PERCENT_MAX / 100;
     let count = processes.len();
     let growth_bytes: usize =
         processes.iter().map(|process| process.name.len() + RECORD_BYTES_PER_UPDATED_PROCESS).sum();
@@ -270,8 +263,7 @@ fn most_common_build(processes: &[Process]) -> Option<String> {
     counts.into_iter().max_by_key(|(_, count)| *count).map(|(build, _)| build.clone())
 }
 
-/// Returns whether the build has a newer data format than the directory or some cell currently writes. A cell whose
-/// build predates rollouts does not report its format, and is assumed to write an older one.
+/// Returns whether the build has a newer data format than the directory or some cell currently writes.
 ///
 /// # Errors
 /// Fails if the build cannot read the format that the directory or a cell writes, or if a cell does not respond.
@@ -295,7 +287,7 @@ async fn has_new_data_format(
             let reason = "so it is not known whether the build can read its data; start its nodes, or write it off";
             HttpError::unprocessable(format!("cell {id} is unreachable ({error}), {reason}"))
         })?;
-        is_newer |= format.map_or(Ok(true), |format| check(&format!("cell {id}"), build_info.index_formats, format))?;
+        is_newer |= check(&format!("cell {id}"), build_info.index_formats, format)?;
     }
 
     Ok(is_newer)
@@ -328,12 +320,9 @@ mod tests {
 
     #[test]
     fn rollout_is_rejected_if_its_record_would_become_too_large() {
-        for (count, expected) in [(7_000, [true, true]), (28_000, [false, true]), (29_000, [false, false])] {
+        for (count, expected) in [(28_000, true), (29_000, false)] {
             let (rollout, fleet_processes) = rollout_with_processes(count);
-            assert_eq!(
-                [format::V11, format::V12].map(|format| check_record_size(&rollout, &fleet_processes, format).is_ok()),
-                expected
-            );
+            assert_eq!(check_record_size(&rollout, &fleet_processes).is_ok(), expected);
         }
     }
 
@@ -378,13 +367,10 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn cell_that_fails_to_report_format_is_not_treated_as_old() {
+    async fn cell_that_fails_to_report_its_format_prevents_a_rollout() {
         let fixture = ControlPlaneFixture::start().await;
         let cells = [("c1".parse().expect("a valid name"), fixture.cell_record("c1"))];
-        let build_info = BuildInfo::current(1, crate::directory::format::NEWEST);
-        fixture.fake_cell.lock().is_old_build = true;
-        assert!(has_new_data_format(&fixture.cx, &build_info, &cells).await.is_ok_and(|is_newer| is_newer));
-        fixture.fake_cell.lock().is_old_build = false;
+        let build_info = BuildInfo::current(u8::MAX, crate::directory::format::NEWEST);
         assert!(has_new_data_format(&fixture.cx, &build_info, &cells).await.is_err());
     }
 }

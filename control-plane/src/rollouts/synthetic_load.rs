@@ -88,23 +88,17 @@ pub struct SyntheticLoad {
 }
 
 impl SyntheticLoad {
-    /// Returns `None` if the cell's data format is too old for synthetic requests.
-    ///
     /// # Errors
     /// Fails if the cell does not return the access key of its probe account.
-    pub async fn new(cx: &Context, cell: &CellId) -> Result<Option<Self>, CellError> {
-        let signer = match cx.cell_admin.probe_account_key(cell).await {
-            Err(CellError::Rejected { status: StatusCode::NOT_FOUND, .. }) => return Ok(None),
-            key => Signer::for_probe_account(key?.secret_access_key),
-        };
-
-        Ok(Some(Self {
+    pub async fn new(cx: &Context, cell: &CellId) -> Result<Self, CellError> {
+        let signer = Signer::for_probe_account(cx.cell_admin.probe_account_key(cell).await?.secret_access_key);
+        Ok(Self {
             client: cx.cell_admin.s3_client(),
             plain_http_client: Client::new(None, None),
             signer,
             bucket: probe::bucket_name(cell),
             env: cx.env.clone(),
-        }))
+        })
     }
 
     /// Sends rounds of requests to each process for about [`SYNTHETIC_LOAD_PASS_DURATION`] at most, and returns the

@@ -99,6 +99,7 @@ pub async fn up(data_path: &Path, options: UpOptions) -> Result<Output, CliError
 
     let mutual_tls = layout.mutual_tls_files().map(|files| MutualTls::open(&files, &[], &env.clock)).transpose()?;
     let fleet = LocalFleet { process_manager: ProcessManager::new(layout.file_path("run")), layout, mutual_tls, env };
+    upgrade::retire_old_builds(&fleet.layout).await?;
     fleet.start_existing_cells()?;
 
     let control_plane_nodes = fleet.layout.control_plane_nodes();

@@ -9,7 +9,8 @@ use crate::{
 };
 use bulkhead_control_plane::directory::record::rollout::RolloutCriteria;
 use bulkhead_hosting::{
-    files,
+    cold_start, files,
+    host_dir::HostDir,
     limits::CONFIG_CHECK_TIMEOUT,
     process::{ProcessManager, ProcessSpec},
     process_record::ProcessRecord,
@@ -21,6 +22,14 @@ use tokio::time::timeout;
 /// The file that records which build last ran `dev up`. If the same build runs it again, no upgrade is started, so that
 /// the result of a manual `bulkhead rollout` is not undone.
 const LAST_BUILD_FILE: &str = "build";
+
+/// If the fleet is stopped, makes it start with this executable in place of builds that no rollout can upgrade.
+pub async fn retire_old_builds(layout: &FleetLayout) -> Result<(), CliError> {
+    for build in cold_start::retire_old_builds(&HostDir { dir: layout.file_path("") }).await? {
+        eprintln!("Build {build} is too old for a rollout, so the fleet starts with {}.", build::current_build());
+    }
+    Ok(())
+}
 
 /// Returns `process_record` with its program set to the build that a rollout assigned to the process, or else to the
 /// binary next to this executable.

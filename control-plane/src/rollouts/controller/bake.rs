@@ -128,9 +128,7 @@ impl Bake {
             let load = match self.synthetic_load.take() {
                 Some(load) => load,
                 None => {
-                    let Some(load) = SyntheticLoad::new(cx, cell).await? else {
-                        return Ok(self.verdict_from_tenant_traffic());
-                    };
+                    let load = SyntheticLoad::new(cx, cell).await?;
                     join_all(members.first().map(|process| load.delete_leftover_objects(process))).await;
                     load
                 }
@@ -144,17 +142,6 @@ impl Bake {
         }
 
         Ok(self.comparison.verdict(rollout.criteria.requests_min))
-    }
-
-    /// Evaluates tenant traffic alone, for a cell whose data format does not support synthetic requests until the
-    /// rollout is finished.
-    fn verdict_from_tenant_traffic(&self) -> Verdict {
-        match self.comparison.verdict(0) {
-            Verdict::Good(summary) => {
-                Verdict::Good(format!("{summary}; the cell's format is too old for synthetic requests"))
-            }
-            verdict => verdict,
-        }
     }
 
     fn add_stats<'a>(&mut self, build: &str, stats_by_process: impl Iterator<Item = (&'a Process, &'a RequestStats)>) {

@@ -32,8 +32,7 @@ pub async fn check(
         return Ok(None);
     }
 
-    let Some(load) = SyntheticLoad::new(cx, cell).await? else { return Ok(None) };
-    let load = &load;
+    let load = &SyntheticLoad::new(cx, cell).await?;
     let rounds = nodes.iter().zip(addresses).map(|(node, address)| async move {
         let stats = match address {
             Some(address) => load.run_through_endpoint(node, address).await?,
