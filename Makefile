@@ -11,8 +11,8 @@ PROFILE ?= quick
 OBJECTS ?= 2000000
 A ?= .bulkhead
 B ?=
-COMMIT ?= 75cca00
-RELEASE ?= 0bfcaf21
+COMMIT ?= 769d0e0a
+RELEASE ?= 769d0e0a
 CRATE ?= cell-s3
 PARTS ?= sizes put get restic
 PROMETHEUS ?= 127.0.0.1:19090
@@ -35,7 +35,7 @@ PYTEST := env -u PYTHONDONTWRITEBYTECODE BULKHEAD_BIN_DIR=$(abspath $(CARGO_TARG
 STAGE = .ci/timed $(CARGO_TARGET_DIR)/stages.csv $@
 
 .DEFAULT_GOAL := help
-.PHONY: help up down observe test unit test-clients test-console test-package release-check verify terraform fix bench bench-coding bench-transfers bench-dedup bench-disks bench-fleet bench-guests bench-import bench-peers bench-standalone bench-tables certify compare neighbours overload gray chaos drill runbooks sim sim-fleet crash partition corrupt wipe moves events rewind restore downgrade deleted-keys fill reclaim table index write-rate start-time fleet mutants fuzz package clean needs build
+.PHONY: help up down observe test unit test-console test-package release-check verify terraform fix bench bench-coding bench-transfers bench-dedup bench-disks bench-fleet bench-guests bench-import bench-peers bench-standalone bench-tables certify compare neighbours overload gray chaos runbooks sim sim-fleet crash partition corrupt wipe moves events rewind downgrade deleted-keys fill reclaim table index write-rate start-time fleet mutants fuzz package clean needs build
 .PHONY: e2e test-rust test-background test-build needs-clients needs-all-clients verify-code verify-rust verify-docs verify-scripts release-package release-e2e release-sim release-drills release-speed
 
 help: ## list all commands
@@ -223,7 +223,7 @@ events: build ## upload 100,000 objects during crashes and a move, and verify th
 rewind: build ## damage 30% of a million objects, rewind their account to the moment before, and verify every object (SEED=1)
 	@$(LOADTEST) rewind --private-cluster --seed $(SEED)
 
-downgrade: build ## roll this build out on the fleet of an earlier commit, write, roll back, and verify every object; needs boto3 (COMMIT=75cca00)
+downgrade: build ## roll this build out on the fleet of an earlier commit, write, roll back, and verify every object; needs boto3 (COMMIT=769d0e0a)
 	@.ci/downgrade $(COMMIT) $(BULKHEAD_BIN_DIR)
 
 deleted-keys: build ## delete a million keys on a private cluster; a minute later, a listing must take at most twice as long as without them
@@ -258,11 +258,6 @@ package: needs ## build the optimised Debian package and archive in target/packa
 
 clean: ## remove build output; keep DATA
 	cargo clean
-
-# Earlier names.
-drill: chaos
-restore: rewind
-test-clients: e2e
 
 needs:
 	@$(STAGE) .ci/needs

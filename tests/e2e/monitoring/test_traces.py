@@ -67,5 +67,5 @@ def test_router_counts_requests_by_the_variant_of_a_setting(fleet, account):
 
     _, metrics = router.request("admin", "GET", "/metrics")
 
-    counters = [line for line in metrics.splitlines() if line.startswith("requests{")]
+    counters = [line for line in metrics.splitlines() if line.startswith("bulkhead_router_requests_total{")]
     assert any('second_tries="all"' in line and "2xx" in line for line in counters), counters

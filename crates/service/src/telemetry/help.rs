@@ -1,4 +1,5 @@
-//! The help text of each metric. Units are part of the metric names.
+//! The help text of each metric. Names have the form `bulkhead_<component>_<quantity>_<unit>`, with `_total` on
+//! counters only.
 
 /// The name of each metric without the `bulkhead_` prefix, and its help text.
 const HELP: &[(&str, &str)] = &[
@@ -179,8 +180,8 @@ mod tests {
     use super::*;
     use std::{fs, path::Path};
 
-    /// Returns the concatenated source files below a directory, except this file and `telemetry/metrics.rs`, which
-    /// lists the old metric names.
+    /// Returns the concatenated source files below a directory, except this file and `telemetry/metrics.rs`, whose
+    /// tests make up a metric.
     fn read_sources(dir: &Path) -> String {
         let entries = fs::read_dir(dir).expect("readable").map(|entry| entry.expect("readable").path());
         let read = |path: std::path::PathBuf| match path.extension() {

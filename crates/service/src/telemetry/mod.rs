@@ -7,7 +7,6 @@
 
 mod help;
 mod metrics;
-mod moved_log_targets;
 mod otlp;
 mod span_fields;
 pub mod trace_context;
@@ -168,7 +167,7 @@ fn install(
         }
     };
 
-    let log_layer = log_layer.with_filter(EnvFilter::try_new(moved_log_targets::translate_filter(&config.log))?);
+    let log_layer = log_layer.with_filter(EnvFilter::try_new(&config.log)?);
     let export_layer = tracer_provider.as_ref().map(|provider| {
         let layer = tracing_opentelemetry::layer().with_tracer(provider.tracer(identity.service));
         layer.with_filter(tracing_subscriber::filter::LevelFilter::INFO)

@@ -262,7 +262,7 @@ impl RequestCounter {
 /// Returns the request count of one node, or `None` if the node does not respond.
 async fn fetch_request_count(admin_api: &Listener) -> Option<f64> {
     let text = timeout(RATE_SAMPLE_INTERVAL / 2, admin_api.get("/metrics")).await.ok()??;
-    let counts = text.lines().filter(|line| line.starts_with("s3_requests_total"));
+    let counts = text.lines().filter(|line| line.starts_with("bulkhead_s3_requests_total"));
     Some(counts.filter_map(|line| line.rsplit(' ').next()?.parse::<f64>().ok()).sum())
 }
 
