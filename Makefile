@@ -223,8 +223,8 @@ events: build ## upload 100,000 objects during crashes and a move, and verify th
 rewind: build ## damage 30% of a million objects, rewind their account to the moment before, and verify every object (SEED=1)
 	@$(LOADTEST) rewind --private-cluster --seed $(SEED)
 
-downgrade: build ## roll this build out on the fleet of an earlier commit, write, roll back, and verify every object; needs boto3 (COMMIT=769d0e0a)
-	@.ci/downgrade $(COMMIT) $(BULKHEAD_BIN_DIR)
+downgrade: ## roll this build out on the fleet of an earlier commit under load, roll back, and verify every object (COMMIT=769d0e0a)
+	@COMMIT=$(COMMIT) $(MAKE) --no-print-directory e2e K=test_rollout_from_the_last_release
 
 deleted-keys: build ## delete a million keys on a private cluster; a minute later, a listing must take at most twice as long as without them
 	@$(LOADTEST) deleted-keys --private-cluster

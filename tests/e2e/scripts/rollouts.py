@@ -284,37 +284,4 @@ def supervised():
             equal(counts(), {OWN: 6})
 
 
-def downgrade():
-    """The fleet runs an earlier build. Its control plane knows no rollouts, so it is upgraded first, and stays so."""
-    command("node", "switch", f"{DATA}/run", LEADER, PROGRAMS)
-    before = ask("rollout", "status")["builds"]
-    made = account(uuid.uuid4().hex[:8])
-    s3, bucket, written = client(made), made["name"], {}
-    s3.put_bucket_versioning(Bucket=bucket, VersioningConfiguration={"Status": "Enabled"})
-
-    def write(number):
-        key, body = f"k{number % 500}", os.urandom(300_000 if number % 20 == 0 else 10_000)
-        version = s3.put_object(Bucket=bucket, Key=key, Body=body, Tagging="a=b")["VersionId"]
-        if number % 3 == 0:
-            s3.delete_object(Bucket=bucket, Key=key, VersionId=version)
-        else:
-            written[key, version] = body
-
-    def read(name):
-        equal(s3.get_object(Bucket=bucket, Key=name[0], VersionId=name[1])["Body"].read(), written[name])
-
-    with ThreadPoolExecutor(8) as pool:
-        list(pool.map(write, range(100)))
-        command("rollout", "start", "--no-new-cell", "--bake-seconds", "0", "--requests", "10")
-        all_run(OWN)
-        equal(rollout()["state"], "done")
-        # Enough for a checkpoint of the log.
-        list(pool.map(write, range(10_000)))
-        command("rollout", "rollback")
-        equal(ask("rollout", "status")["builds"], before)
-        list(pool.map(write, range(100)))
-        list(pool.map(read, written))
-    print(f"back at the earlier build, with all {len(written)} versions")
-
-
 globals()[CASE]()

@@ -25,6 +25,15 @@ SERVER_OPTIONS = ("--file", DIRECTORY / "fleet.toml")
 LATE = "written-after-host-c-died"
 
 
+def write_program_below_floor(directory):
+    """Writes a `bulkhead` that reports the formats of 0bfcaf21, passes every check, and exits instead of serving."""
+    about = {"build": directory.name, "index": {"oldest": 1, "newest": 14}, "directory": {"oldest": 1, "newest": 12}}
+    directory.mkdir(parents=True, exist_ok=True)
+    program = directory / "bulkhead"
+    program.write_text(f"#!/bin/sh\necho '{json.dumps(about)}'\n")
+    program.chmod(0o755)
+
+
 def mount(programs, directory):
     """Makes `directory` appear as /srv, with the programs in it. The caller must have its own mount namespace."""
     for name in (PROGRAMS.name, DIRECTORY.name):

@@ -66,9 +66,9 @@ def open_server(server, description):
 
 def open_hosts(hosts, description):
     stored.assert_tail_is_unapplied()
-    # The programs under test take the place of the build that the hosts run.
+    # In a cold start, the agents' program takes the place of the build that the hosts run.
     for build in DIRECTORY.glob("*/builds/*"):
-        (build / "bulkhead").symlink_to(PROGRAMS / "bulkhead")
+        stored.write_program_below_floor(build)
 
     for name in ("a", "b"):
         hosts[name].start()
