@@ -81,7 +81,7 @@ pub struct ConfigFile {
     #[serde(default)]
     pub drills: bool,
     /// Public listeners through which clients reach this cell without a router. For `NAME.toml`, this table can also be
-    /// in `NAME.endpoint.toml`, which allows a rollback to a build that does not support it.
+    /// in `NAME.endpoint.toml`.
     pub endpoint: Option<EndpointConfig>,
 }
 

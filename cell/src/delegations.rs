@@ -25,7 +25,7 @@ use bulkhead_service::{
     jobs::{Job, JobRunner},
 };
 use futures::FutureExt as _;
-use http::{Method, StatusCode};
+use http::Method;
 use parking_lot::Mutex;
 use std::{
     fs, io,
@@ -40,7 +40,7 @@ const FILE: &str = "delegations.json";
 /// Loads the saved delegations, and keeps them up to date until the node stops.
 pub fn start(config: &Config, node: &NodeContext, control_plane: FailoverClient, jobs: &JobRunner) -> VoucherKeys {
     let guest_routes = GuestRoutes::new(config.file.cell.clone(), control_plane.clone());
-    let (keys, updater) = VoucherKeys::new(&config.admin_token, &config.control_plane_token, guest_routes);
+    let (keys, updater) = VoucherKeys::new(&config.admin_token, guest_routes);
     let file = config.file.data.join(FILE);
     let saved = load(&file);
     updater.trust.send_replace(saved.clone());
@@ -197,11 +197,7 @@ impl DelegationFetcher {
             Some(&request),
             DELEGATION_CALL_TIMEOUT,
         );
-        let response = match call.await {
-            // The control plane runs an older build.
-            Err(error) if error.status() == Some(StatusCode::NOT_FOUND) => DelegationResponse::default(),
-            result => result?,
-        };
+        let response: DelegationResponse = call.await?;
         self.updater.trust.send_modify(|trust| trust.update(response, self.env.clock.wall_time()));
         Ok(())
     }

@@ -14,10 +14,6 @@ use std::time::Duration;
 
 /// How long a cell may vouch for an account without asking again. Nodes renew a delegation after a day.
 pub const DELEGATION_LIFETIME: Duration = Duration::from_hours(9 * 24);
-/// The time between two checks whether all cells and routers support signed vouchers.
-pub const SIGNED_VOUCHERS_CHECK_INTERVAL: Duration = Duration::from_secs(2);
-/// How long no router with an older build must have reported before the fleet switches to signed vouchers.
-pub const OLDER_ROUTER_SILENCE_MIN: Duration = Duration::from_secs(60);
 
 /// The maximum length of an account's display name, in characters.
 pub const ACCOUNT_NAME_CHARS_MAX: usize = 64;

@@ -16,7 +16,6 @@ use crate::{
         Context, cell_monitor::CellMonitor, config::SnapshotConfig, directory_verification::DirectoryVerification,
         health::HealthState, process_reports::ProcessReportTracker,
     },
-    delegations::controller::SignedVoucherSwitch,
     directory::Directory,
     dispatch::{ControlPlaneLocation, Dispatcher},
     hosts::controller::HostController,
@@ -500,7 +499,6 @@ fn start_jobs(
     cx.start_controller(RestrictionExporter::new(cx.clone()));
     cx.start_controller(BackupExpiryController::new(cx.clone()));
     cx.start_controller(AuditBackupController::new(cx.clone()));
-    cx.start_controller(SignedVoucherSwitch::new(cx.clone()));
     cx.start_controller(crate::rotation::controller::RotationController(cx.clone()));
     if probe_seconds > 0 {
         cx.start_pool_controller(ProbeController::new(Duration::from_secs(probe_seconds)));
@@ -519,7 +517,12 @@ fn readiness_check(replica: Replica) -> health::ReadinessCheck {
             return vec!["the control plane's Raft group to form".into()];
         }
         let catching_up = || (!status.is_ready).then(|| "the directory to catch up with the other nodes".to_owned());
-        replica.describe_quorum_wait().or_else(|| replica.describe_floor_wait()).or_else(catching_up).into_iter().collect()
+        replica
+            .describe_quorum_wait()
+            .or_else(|| replica.describe_floor_wait())
+            .or_else(catching_up)
+            .into_iter()
+            .collect()
     })
 }
 

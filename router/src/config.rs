@@ -130,8 +130,7 @@ impl Validate for ConsoleFile {
 impl Config {
     /// Reads `NAME.toml`, and takes `[console]` from `NAME.console.toml` if only that file has it.
     ///
-    /// Older builds without a console reject a `[console]` table. Local fleets therefore put it in the separate file,
-    /// so that they can roll back to such a build.
+    /// Earlier releases wrote that separate file for local fleets.
     ///
     /// # Errors
     /// Fails if either file is unreadable or invalid.

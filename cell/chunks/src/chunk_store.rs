@@ -22,7 +22,7 @@ use crate::{
 use arc_swap::ArcSwapOption;
 use bulkhead_cell_limits::{REPLICA_TIMEOUT_MAX, THIRD_COPY_BYTES_MAX};
 use bulkhead_model::{AccountId, Blueprint, NodeId, api::cell::Member};
-use bulkhead_service::{Env, build};
+use bulkhead_service::Env;
 use bytes::Bytes;
 use futures::{FutureExt as _, future::BoxFuture};
 use std::{
@@ -151,11 +151,7 @@ impl ChunkStore {
     /// Returns a [`PutError`] with the cause. The bytes may still be durable on some node.
     pub async fn put(&self, id: ChunkId, account: AccountId, data: Bytes, deadline: Instant) -> Result<(), PutError> {
         self.record_foreground_operation();
-        let local_store = &self.inner.local_store;
-        // Reject chunks above this cell's chunk size while this build is on trial and can still be rolled back, because
-        // an older build could neither repair nor compact them.
-        let allows_oversized_chunk = data.len() > local_store.chunk_bytes() as usize && !build::is_on_trial();
-        let max_bytes = if allows_oversized_chunk { local_store.chunk_bytes_max() } else { local_store.chunk_bytes() };
+        let max_bytes = self.inner.local_store.chunk_bytes_max();
         if data.is_empty() || data.len() > max_bytes as usize {
             return Err(PutError::InvalidSize { bytes: data.len(), max: max_bytes });
         }

@@ -2,8 +2,7 @@
 //! makes syncs faster. A spare is either the file of a removed extent, or a new file that is prefilled with zeros after
 //! a burst of writes. See [ADR 30](../../../docs/internals/adr/0030-reuse-emptied-extent-files.md).
 //!
-//! - A spare has the temporary file name of an extent that is still being created. A restart keeps such files, and
-//!   older builds remove them.
+//! - A spare has the temporary file name of an extent that is still being created. A restart keeps such files.
 //! - Old chunks in a reused file are never mistaken for new ones; see [`crate::format`].
 //! - Spares use only a small fraction of the free space, and none of the space that is reserved for the metadata index
 //!   and for compaction.

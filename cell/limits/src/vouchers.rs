@@ -19,12 +19,12 @@ pub const DELEGATION_CALL_TIMEOUT: Duration = Duration::from_secs(6);
 /// How long a request waits for a missing delegation or key, and how many requests may wait.
 pub const DELEGATION_WAIT_TIMEOUT: Duration = Duration::from_secs(3);
 pub const DELEGATION_WAITERS_MAX: usize = 1_024;
-/// How long a node still accepts the previous kind of voucher, because other nodes learn of a change later.
-pub const PREVIOUS_SCHEME_GRACE: Duration = Duration::from_secs(5 * 60);
+/// How long a node still accepts the control plane's previous key, because other nodes learn of a change later.
+pub const PREVIOUS_ISSUER_GRACE: Duration = Duration::from_secs(5 * 60);
 /// How long a node uses the control plane's answer about the cell of a guest. A former cell can vouch for this long.
 pub const GUEST_ROUTE_TTL: Duration = Duration::from_secs(60);
 /// How long a guest's request waits for that answer.
 pub const GUEST_ROUTE_LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
 pub const GUEST_ROUTES_MAX: usize = 100_000;
 
-const _: () = assert!(DELEGATION_POLL_INTERVAL.as_secs() * 3 < PREVIOUS_SCHEME_GRACE.as_secs());
+const _: () = assert!(DELEGATION_POLL_INTERVAL.as_secs() * 3 < PREVIOUS_ISSUER_GRACE.as_secs());

@@ -33,8 +33,6 @@ pub struct HealthState {
     /// The cells for which this node's last attempt to write a freshness marker (a timestamp that reveals a rollback of
     /// the cell's disks) failed.
     pub freshness_marker_failures: Arc<Mutex<BTreeMap<CellId, FreshnessMarkerFailures>>>,
-    /// A cell or router whose older build keeps the fleet from switching to signed vouchers. Only the leader knows it.
-    pub signed_vouchers_blocker: Arc<Mutex<Option<String>>>,
 }
 
 #[derive(Default)]
@@ -54,7 +52,6 @@ impl HealthState {
             data_protection_indexes: Arc::default(),
             retired_cell_contacts: Arc::default(),
             freshness_marker_failures: Arc::default(),
-            signed_vouchers_blocker: Arc::default(),
         }
     }
 }

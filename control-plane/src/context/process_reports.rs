@@ -2,8 +2,8 @@
 //! address. The reports are kept in memory only, because processes report to every control plane node once a minute.
 
 use crate::limits::{
-    MACHINE_TOKEN_SILENCE_MIN, OLDER_ROUTER_SILENCE_MIN, PROCESS_DOWN_AFTER, TLS_CERTIFICATES_PER_PROCESS_MAX,
-    TLS_REPORT_RETENTION, TLS_REPORTS_MAX,
+    MACHINE_TOKEN_SILENCE_MIN, PROCESS_DOWN_AFTER, TLS_CERTIFICATES_PER_PROCESS_MAX, TLS_REPORT_RETENTION,
+    TLS_REPORTS_MAX,
 };
 use bulkhead_api::{ExpiringTlsCertificate, TlsStatus};
 use bulkhead_model::{
@@ -39,7 +39,6 @@ struct Report {
     reported_at: Timestamp,
     s3_address: Option<SocketAddr>,
     certificates: Vec<TlsCertificateInfo>,
-    supports_signed_vouchers: bool,
     machine_token_user: Option<IpAddr>,
 }
 
@@ -94,13 +93,7 @@ impl ProcessReportTracker {
 
     /// Stores a report, replacing the previous report of the same process.
     pub fn record_report(&self, report: ReportTlsCertificates) {
-        let ReportTlsCertificates {
-            process,
-            mut certificates,
-            s3_address,
-            supports_signed_vouchers,
-            machine_token_user,
-        } = report;
+        let ReportTlsCertificates { process, mut certificates, s3_address, machine_token_user, .. } = report;
         certificates.sort_by_key(|certificate| certificate.expires_at);
         certificates.truncate(TLS_CERTIFICATES_PER_PROCESS_MAX);
 
@@ -110,10 +103,7 @@ impl ProcessReportTracker {
             && (reports.len() < TLS_REPORTS_MAX || reports.contains_key(&process))
         {
             let reported_at = self.clock.machine_time();
-            reports.insert(
-                process,
-                Report { reported_at, s3_address, certificates, supports_signed_vouchers, machine_token_user },
-            );
+            reports.insert(process, Report { reported_at, s3_address, certificates, machine_token_user });
         }
     }
 
@@ -123,17 +113,6 @@ impl ProcessReportTracker {
         without_cell_nodes(&self.reports.lock())
             .map(|(process, report)| (process.clone(), report.reported_at))
             .collect()
-    }
-
-    /// Returns a router that has reported recently, and whose build does not support signed vouchers.
-    pub fn router_without_signed_vouchers(&self) -> Option<FleetProcess> {
-        let cutoff = self.clock.machine_time().minus(OLDER_ROUTER_SILENCE_MIN);
-        let reports = self.reports.lock();
-        let mut routers =
-            without_cell_nodes(&reports).filter(|(process, _)| matches!(process, FleetProcess::Router { .. }));
-        let (router, _) =
-            routers.find(|(_, report)| report.reported_at >= cutoff && !report.supports_signed_vouchers)?;
-        Some(router.clone())
     }
 
     /// Returns the S3 addresses of the routers. Routers that have stopped reporting are omitted, because they may have

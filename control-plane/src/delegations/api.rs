@@ -1,6 +1,6 @@
 //! Issues delegations.
 
-use super::{endpoints, read};
+use super::endpoints;
 use crate::{
     context::Context,
     http::{
@@ -37,10 +37,8 @@ async fn issue(
 
     machines::require_cell(&cell)?;
     cx.require_directory_verified().await?;
-    let is_signed = read::uses_signed_vouchers(&cx.directory.linearizable_view().await?)?;
-    if !is_signed && !authenticator.tokens.machine.is_retired() {
-        return Ok(Json(DelegationResponse::default()));
-    }
+    // A node that is cut off from the others may have missed the replacement of the key.
+    cx.directory.linearizable_view().await?;
 
     if !accounts.is_empty() || guest.is_some() {
         publisher.ensure_generation_started(&cx.directory).await?;
@@ -63,5 +61,5 @@ async fn issue(
             .extend(routes.into_iter().map(|(account, route)| issuer.delegate(account, route, &cell_key, expires_at)));
     }
 
-    Ok(Json(DelegationResponse { issuer_key: Some(issuer.public_key()), other_issuer_keys, delegations, guest_route }))
+    Ok(Json(DelegationResponse { issuer_key: issuer.public_key(), other_issuer_keys, delegations, guest_route }))
 }

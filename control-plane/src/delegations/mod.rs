@@ -1,8 +1,6 @@
 //! Delegations: signed statements that allow a cell to vouch for the accounts that live in it.
 
 pub mod api;
-pub mod controller;
 pub mod endpoints;
-pub mod read;
 #[cfg(test)]
 mod tests;

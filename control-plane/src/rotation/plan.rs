@@ -7,9 +7,7 @@ use super::{
 use crate::{
     certificate_authority,
     context::Context,
-    delegations::read::uses_signed_vouchers,
     directory::{
-        format::V13,
         read,
         record::secrets::{Replacement, Rotation, SecretHistory, SecretName, Step},
         rules::cell,
@@ -231,14 +229,6 @@ pub fn outdates_recovery_file(rotation: &Rotation) -> bool {
 }
 
 fn check_fleet_is_ready(cx: &Context, view: &dyn StateReader, names: &BTreeSet<SecretName>) -> Result<(), HttpError> {
-    let is_upgraded = cx.directory.raft_replica().format_version() >= V13
-        && (cx.process_reports.is_machine_token_retired() || uses_signed_vouchers(view)?);
-    if !is_upgraded {
-        return Err(HttpError::conflict(
-            "a rotation requires a finished upgrade; see `bulkhead rollout status` and `bulkhead health`",
-        ));
-    }
-
     if let Some((id, _)) = read::cells(view)?.into_iter().find(|(_, record)| cell::is_being_stamped(&record.state)) {
         return Err(HttpError::conflict(format!("cell {id} is being stamped; try again when it is active")));
     }

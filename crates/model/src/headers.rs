@@ -36,12 +36,10 @@ pub const VOUCHED_HEAD_BYTES: &str = "x-bulkhead-vouch-head-bytes";
 /// A *voucher*: proof that the request's signature is valid. The cell of the signer's account issues it when the
 /// request is routed to another cell, which does not know the key.
 pub const KEY_VOUCHER: &str = "x-bulkhead-voucher";
-/// Starts every voucher except those that are encrypted with the machine token, for older builds.
+/// Starts every voucher.
 pub const SIGNED_VOUCHER_PREFIX: &str = "signed.";
 /// The maximum length of a voucher. It must fit into a request's header section together with the client's own headers.
-pub const VOUCHER_CHARACTERS_MAX: usize = ENCRYPTED_VOUCHER_CHARACTERS_MAX + 512;
-/// The maximum length that older builds accept. Their vouchers include no delegation.
-pub const ENCRYPTED_VOUCHER_CHARACTERS_MAX: usize = 16 << 10;
+pub const VOUCHER_CHARACTERS_MAX: usize = (16 << 10) + 512;
 /// Set by the router on the two requests of a cross-cell copy. With `source`, the cell responds with the source object.
 /// With `target`, the request's body is that object, whose headers are included with [`COPY_SOURCE_PREFIX`].
 pub const CROSS_CELL_COPY: &str = "x-bulkhead-copy";

@@ -135,7 +135,7 @@ pub enum Restriction {
     NewerBackup(Timestamp),
     /// The fleet no longer accepts the TLS certificates of the host whose public key has this digest.
     RevokedHostKey(String),
-    /// The cells no longer issue or accept vouchers that are encrypted with the machine token.
+    /// Release 0.1.0 recorded this when its cells began to sign their vouchers. Later releases only preserve it.
     RevokedSharedVoucherKey,
     /// `account rekey` has revoked all credentials of the account. A copy that lacks this entry loses all its keys.
     Rekey(Rekey),

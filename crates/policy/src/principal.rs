@@ -87,8 +87,7 @@ pub enum Identity {
         account: AccountId,
         path: String,
         role: String,
-        /// The unique id of the role. Cells send it separately from the serialized fields. It is `None` if the identity
-        /// comes from a cell running an older build.
+        /// The unique id of the role. Cells send it separately from the serialized fields.
         #[serde(skip)]
         role_id: Option<String>,
         #[serde(rename = "session")]

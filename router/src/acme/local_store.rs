@@ -1,8 +1,8 @@
 //! The router's local copy of the ACME state (the certificate, and the back-off between orders), which lets it start
 //! while the control plane is down.
 //!
-//! `acme.json` holds the state. `acme.pem` holds the certificate that is served, in the format that older builds also
-//! read and write. The certificate of account names has the files `acme-accounts.json` and `acme-accounts.pem`.
+//! `acme.json` holds the state. `acme.pem` holds the certificate that is served. The certificate of account
+//! names has the files `acme-accounts.json` and `acme-accounts.pem`.
 
 use super::{
     AcmeConfig,

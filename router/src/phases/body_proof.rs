@@ -9,7 +9,6 @@ use super::{
     voucher::{SignerCellRequest, SignerCellResponse},
 };
 use crate::{Router, error::RouterError, limits::STREAM_STALL_TIMEOUT, upstream::attempt::NodeResponse};
-use bulkhead_model::headers::SIGNED_VOUCHER_PREFIX;
 use bulkhead_s3::vouched_request::{BODY_PROOF_BYTES, has_signed_chunks};
 use bulkhead_service::http::{BoxError, RequestBody};
 use bytes::Bytes;
@@ -27,10 +26,7 @@ use std::{
 };
 
 pub(super) fn is_needed(head: &Parts, body: &RequestBody, cx: &RequestContext) -> bool {
-    cx.voucher.as_ref().is_some_and(|voucher| voucher.text.as_bytes().starts_with(SIGNED_VOUCHER_PREFIX.as_bytes()))
-        && has_signed_chunks(&head.headers)
-        && !body.is_end_stream()
-        && cx.copy_source.is_none()
+    cx.voucher.is_some() && has_signed_chunks(&head.headers) && !body.is_end_stream() && cx.copy_source.is_none()
 }
 
 /// Forwards the request, and appends the proof to its body.

@@ -18,7 +18,7 @@ use bulkhead_service::{
     env::UnfinishedTaskError,
     limits::RESPONSE_BYTES_MAX,
 };
-use http::{Method, StatusCode, header};
+use http::Method;
 use http_body_util::BodyExt as _;
 use std::{path::PathBuf, sync::Arc, time::Duration};
 use tokio::time::Instant;
@@ -145,34 +145,28 @@ impl TableSync {
     /// that are sent with the control plane's digest, does not match that digest.
     async fn latest_table(&self) -> Result<RoutingTable, SyncError> {
         let local_table = self.table.snapshot();
-        if !local_table.is_empty()
-            && let Some(digest) = self.fetch_digest(local_table.version).await?
-            && let Some(table) = self.env.tasks.run_blocking_work(move || digest.apply_and_verify(&local_table)).await?
-        {
-            return Ok(table);
+        if !local_table.is_empty() {
+            let digest = self.fetch_digest(local_table.version).await?;
+            if let Some(table) = self.env.tasks.run_blocking_work(move || digest.apply_and_verify(&local_table)).await?
+            {
+                return Ok(table);
+            }
         }
         self.fetch_table().await
     }
 
-    /// Fetches the digest of the control plane's table. Returns `None` if the control plane runs a build without
-    /// digests.
-    async fn fetch_digest(&self, local_version: u64) -> Result<Option<TableDigest>, SyncError> {
+    /// Fetches the digest of the control plane's table.
+    async fn fetch_digest(&self, local_version: u64) -> Result<TableDigest, SyncError> {
         let path = format!("/v1/routing/digest?after={local_version}");
-        let (head, body) =
-            match self.control_plane.get_streaming(&path, "application/json", limits::CONTROL_PLANE_TIMEOUT).await {
-                Err(ClientError::Rejected { status: StatusCode::NOT_FOUND, .. }) => return Ok(None),
-                response => response?.into_parts(),
-            };
-
+        let response =
+            self.control_plane.get_streaming(&path, "application/json", limits::CONTROL_PLANE_TIMEOUT).await?;
+        let (head, body) = response.into_parts();
         self.fleet_membership.check_response(&head.headers)?;
         let text = client::collect_body(body, RESPONSE_BYTES_MAX).await?;
-        serde_json::from_slice(&text)
-            .map(Some)
-            .map_err(|error| ClientError::MalformedResponse(error.to_string()).into())
+        serde_json::from_slice(&text).map_err(|error| ClientError::MalformedResponse(error.to_string()).into())
     }
 
-    /// Fetches the whole table and decodes it as it arrives. Unchanged parts are shared with the current table. A
-    /// control plane of an older build responds with JSON.
+    /// Fetches the whole table and decodes it as it arrives. Unchanged parts are shared with the current table.
     async fn fetch_table(&self) -> Result<RoutingTable, SyncError> {
         let response = self
             .control_plane
@@ -180,15 +174,6 @@ impl TableSync {
             .await?;
         let (head, mut body) = response.into_parts();
         self.fleet_membership.check_response(&head.headers)?;
-        if head
-            .headers
-            .get(header::CONTENT_TYPE)
-            .is_none_or(|content_type| content_type.as_bytes() != binary::CONTENT_TYPE.as_bytes())
-        {
-            let text = client::collect_body(body, RESPONSE_BYTES_MAX).await?;
-            return serde_json::from_slice(&text)
-                .map_err(|error| ClientError::MalformedResponse(error.to_string()).into());
-        }
 
         let mut decoder = binary::Decoder::new(&self.table.snapshot());
         while let Some(frame) = body.frame().await {

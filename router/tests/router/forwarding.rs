@@ -293,17 +293,6 @@ async fn router_serves_from_saved_table_while_control_plane_is_down() {
 }
 
 #[tokio::test]
-async fn router_accepts_json_table_from_older_control_plane() {
-    let RouterFixture { nodes, control_plane, router: first_router, dir: _dir } = RouterFixture::start(1).await;
-    control_plane.simulate_old_build();
-    let dir = tempfile::tempdir().expect("a temporary directory");
-    let second_router = start_router(dir.path(), control_plane.address()).await;
-    assert_eq!(*second_router.routing_table.snapshot(), *first_router.routing_table.snapshot());
-    let response = send(second_router.s3_address(), Method::PUT, "/bucket/k", full_body("hello")).await;
-    assert_eq!((response.status(), nodes[0].received_requests().len()), (StatusCode::OK, 1));
-}
-
-#[tokio::test]
 async fn stale_table_returns_503_for_unknown_key_or_bucket() {
     let RouterFixture { nodes, control_plane, router: first_router, dir } = RouterFixture::start(1).await;
     let address = control_plane.address();
@@ -351,7 +340,7 @@ async fn unknown_key_gets_503_while_table_is_being_replaced() {
 }
 
 #[tokio::test]
-async fn full_table_is_fetched_only_if_digest_differs_or_is_unavailable() {
+async fn full_table_is_fetched_only_if_digest_differs() {
     let fixture = RouterFixture::start(1).await;
     let count_fetches_after_update = async |version, epoch| {
         let fetches_before = fixture.control_plane.full_fetch_count();
@@ -369,6 +358,4 @@ async fn full_table_is_fetched_only_if_digest_differs_or_is_unavailable() {
     assert_eq!(count_fetches_after_update(2, 2).await, 1);
     assert_eq!(count_fetches_after_update(3, 2).await, 0, "only the version has changed");
     assert_eq!(count_fetches_after_update(3, 3).await, 1, "the version is unchanged, but the entries differ");
-    fixture.control_plane.simulate_old_build();
-    assert_eq!(count_fetches_after_update(4, 3).await, 1);
 }

@@ -145,7 +145,7 @@ def test_machine_token_neither_obtains_nor_forges_a_voucher(fleet):
     assert router.ask_signer_cell(upload)[0] == 403
     assert router.ask_signer_cell(upload, includes_head=False)[0] == 403
 
-    # This is the format of older builds, with the signing key of the made-up secret and an expiry in the far future.
+    # This is the format that releases before 0.1.0 accepted, with the signing key of the made-up secret and an expiry in the far future.
     def text(value):
         return bytes([len(value)]) + value.encode()
 
@@ -155,8 +155,7 @@ def test_machine_token_neither_obtains_nor_forges_a_voucher(fleet):
     nonce = os.urandom(12)
     encrypted = nonce + AESGCM(hmac.digest(token, b"vouchers", "sha256")).encrypt(nonce, contents, b"voucher")
 
-    # A malformed voucher would get 403.
-    assert router.forward(upload, base64.b64encode(encrypted).rstrip(b"="), upload.body) == 503
+    assert router.forward(upload, base64.b64encode(encrypted).rstrip(b"="), upload.body) == 403
     assert owner.s3.list_objects_v2(Bucket=bucket)["KeyCount"] == 0
 
 

@@ -170,7 +170,7 @@ def test_tokens_and_cell_key_are_replaced_by_editing_their_files(fleet, account)
         old, new = key_file.read_text().strip(), os.urandom(32).hex()
         write(key_file, old, new, old)
         write(key_file, new, old)
-        wait("signed vouchers", lambda: fleet.run("secret", "rotate", "transfer-keys"))
+        fleet.run("secret", "rotate", "transfer-keys")
 
     assert call_as(operator, node.addresses["admin"], "GET", "/admin/v1/status", token=old_admin_token) == 401
     fleet.run("account", "move", account.id, "--to", account.other_cell())
@@ -178,7 +178,6 @@ def test_tokens_and_cell_key_are_replaced_by_editing_their_files(fleet, account)
 
 
 def test_rotating_all_secrets_fails_if_some_must_be_replaced_by_hand(fleet):
-    wait("signed vouchers", lambda: fleet.run("secret", "rotate", "transfer-keys"))
     for options in ([], ["--wait", 0]):
         result = fleet.run("secret", "rotate", "--all", *options, check=False)
         assert result.returncode == 1 and "Not rotated: ca;" in result.stdout, result.output

@@ -57,7 +57,7 @@ def test_transfer_keys_are_replaced_after_a_crash_and_transfers_continue(fleet, 
     bodies = account.fill("kept", 2)
     fleet.standby(account)
     assert "must be replaced by hand" in fleet.fails("secret", "rotate", "ca")
-    wait("signed vouchers", lambda: fleet.run("secret", "rotate", "transfer-keys"))
+    fleet.run("secret", "rotate", "transfer-keys")
 
     other_cell = account.other_cell()
     fleet.nodes("kill", other_cell)

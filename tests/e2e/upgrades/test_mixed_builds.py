@@ -1,11 +1,9 @@
 """Nodes of this build and of the last release form one cell. They use different versions of the Raft library."""
 
-import json
 import os
 import subprocess
 import uuid
 from contextlib import ExitStack, suppress
-from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
 import pytest
@@ -106,79 +104,6 @@ def test_requests_between_cells_work_at_every_step_of_an_upgrade(released_fleet,
         for guest, _, _ in pairs:
             wait("the router to reach the cell", guest.s3.list_buckets)
         upload_in_both_directions()
-
-    def all_nodes_sign_vouchers():
-        upload_in_both_directions()
-        files = [Path(node.config()["data"], "delegations.json") for node in servers if node.role == "cell"]
-        return all(file.exists() and "signed" in json.loads(file.read_text())["scheme"] for file in files)
-
-    wait("the switch to signed vouchers", all_nodes_sign_vouchers, seconds=300)
-    upload_in_both_directions()
-
-
-@pytest.mark.release
-def test_upgraded_node_issues_no_signing_key_for_a_later_day_while_the_fleet_needs_such_keys(released_fleet, programs):
-    fleet = released_fleet
-    account = fleet.account("signer")
-    node = processes(fleet, cell=account.cell())[0]
-    switch_build(fleet, node.name, programs)
-    wait_until_ready([node])
-
-    def request_voucher(days_ahead):
-        date = datetime.now(UTC) + timedelta(days=days_ahead)
-        scope = f"{account.key['access_key_id']}/{date:%Y%m%d}/us-east-1/s3/aws4_request"
-        values = {"account": account.id, "signer": account.id, "epoch": "1", "vouch": scope}
-        return node.request("s3", "GET", "/", headers={f"x-bulkhead-{name}": value for name, value in values.items()})
-
-    assert [request_voucher(days)[0] for days in (-6, 0)] == [200, 200]
-    status, body = request_voucher(2)
-    assert status == 403 and "RequestTimeTooSkewed" in body
-
-
-@pytest.mark.release
-def test_drill_fails_in_a_cell_that_is_too_old_to_decrypt(released_fleet, programs):
-    fleet = released_fleet
-    account = fleet.account("drilled")
-    account.bucket("data")
-    account.fill("data", 1)
-    switch_build(fleet, "control-plane-1", programs)
-    wait_until_ready(processes(fleet, name="control-plane-1"))
-
-    fleet.backup_target()
-    fleet.run("backup", "start", account.id)
-    assert f"upgrade cell {account.other_cell()}" in fleet.fails("backup", "drill", account.id)
-
-
-@pytest.mark.release
-def test_newer_messages_are_refused_while_the_cell_has_older_nodes(released_fleet, programs):
-    fleet = released_fleet
-    account = fleet.account("sender")
-    servers = processes(fleet, role="router") + processes(fleet, cell=account.cell())
-    for server in servers[:-1]:
-        switch_build(fleet, server.name, programs)
-        wait_until_ready(servers)
-
-    # Only upgraded nodes answer, but the stopped node keeps the cell at its format.
-    fleet.run("node", "kill", servers[-1].name)
-    sqs, sns = account.client("sqs"), account.client("sns")
-    queue = {"QueueUrl": wait("the cell", lambda: sqs.create_queue(QueueName="work"))["QueueUrl"]}
-    topic = {"TopicArn": sns.create_topic(Name="news")["TopicArn"]}
-    assert sqs.get_queue_attributes(**queue, AttributeNames=["All"])["Attributes"]["MaximumMessageSize"] == "262144"
-
-    batch = [{"Id": name, "MessageBody": "x" * 200_000} for name in "ab"]
-    for call, parameters in (
-        (sqs.send_message_batch, queue | {"Entries": batch}),
-        (sqs.send_message, queue | {"MessageBody": "x", "MessageGroupId": "g"}),
-        (sqs.set_queue_attributes, queue | {"Attributes": {"MaximumMessageSize": "1048576"}}),
-        (sns.set_topic_attributes, topic | {"AttributeName": "MaximumMessageSize", "AttributeValue": "1048576"}),
-        (sns.publish, topic | {"MessageStructure": "json", "Message": '{"default": "1", "sqs": "2"}'}),
-        (sns.subscribe, topic | {"Protocol": "https", "Endpoint": "https://name:word@localhost/"}),
-    ):
-        with pytest.raises(ClientError, match="upgrade"):
-            call(**parameters)
-
-    sqs.send_message(**queue, MessageBody="x" * (256 << 10))
-    assert len(sqs.receive_message(**queue)["Messages"]) == 1
 
 
 @pytest.mark.release

@@ -583,7 +583,7 @@ impl BootConfig {
         let s3 = bulkhead_cell_s3::build_service(
             node_context.clone(),
             cell_key(self.cell_index),
-            bulkhead_cell_s3::VoucherKeys::new(&token(), &token(), guest_routes).0,
+            bulkhead_cell_s3::VoucherKeys::new(&token(), guest_routes).0,
             request_guards,
             &identity,
         );

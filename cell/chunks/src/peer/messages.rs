@@ -19,7 +19,7 @@ pub const START_OFFSET_HEADER: &str = "x-bulkhead-start";
 pub const CHUNK_LEN_HEADER: &str = "x-bulkhead-chunk-len";
 /// The header with the number of the block that did not match its CRC. Sent when a body is rejected.
 pub const BAD_BLOCK_HEADER: &str = "x-bulkhead-bad-block";
-/// The header with the I/O priority class of a maintenance request. Older builds neither send nor read it.
+/// The header with the I/O priority class of a maintenance request.
 const IO_CLASS_HEADER: &str = "x-bulkhead-io-class";
 
 /// Sets the header with a request's I/O priority class. Foreground requests have no such header.

@@ -1,7 +1,6 @@
 //! Reads and sets the quota of a bucket. These calls are a Bulkhead extension of S3.
 //!
-//! An empty document removes the quota. There is no `DELETE` call, because an older node would ignore the unknown query
-//! parameter and delete the bucket.
+//! An empty document removes the quota. There is no `DELETE` call.
 
 use crate::{
     context::RequestContext,

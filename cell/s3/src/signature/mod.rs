@@ -336,7 +336,7 @@ impl RequestSignature {
     ///
     /// # Errors
     /// Fails in the same cases as [`Self::verify`].
-    pub fn verify_with_signing_key(&self, key: [u8; 32], head: &RequestHead) -> Result<SigningKey, Error> {
+    fn verify_with_signing_key(&self, key: [u8; 32], head: &RequestHead) -> Result<SigningKey, Error> {
         let SignatureKind::SigV4 { scope, date, signed_headers, valid_seconds } = &self.kind else {
             return Err(Code::SignatureDoesNotMatch.into());
         };

@@ -1,6 +1,6 @@
 //! The part of the bucket's cell: authenticates a request with the voucher that is attached to it.
 
-use super::{BodyProofCheck, encoding::Voucher, keys::Scheme};
+use super::{BodyProofCheck, encoding::Voucher};
 use crate::{
     S3Api,
     body::ChunkVerification,
@@ -27,17 +27,14 @@ use std::sync::Arc;
 /// A voucher from an issuer that this node trusts. It has not been compared with the request yet.
 pub struct TrustedVoucher {
     voucher: Voucher,
-    /// The delegation of the cell that signed the voucher, or `None` if the voucher was encrypted.
-    delegation: Option<Box<Delegation>>,
+    /// The delegation of the cell that signed the voucher.
+    delegation: Box<Delegation>,
 }
 
 impl TrustedVoucher {
     /// Whether the router has appended a proof to the request's body.
     fn has_body_proof(&self, cx: &RequestContext) -> bool {
-        self.delegation.is_some()
-            && has_signed_chunks(&cx.head.headers)
-            && cx.body.is_some()
-            && cx.cross_cell_copy_side.is_none()
+        has_signed_chunks(&cx.head.headers) && cx.body.is_some() && cx.cross_cell_copy_side.is_none()
     }
 }
 
@@ -59,9 +56,8 @@ impl S3Api {
 
         let signer_account = trusted.voucher.holder.account();
         if self.node.index.local_view().account_epoch(signer_account).map_err(OpError::from)?.is_none() {
-            if let Some(delegation) = &trusted.delegation
-                && Box::pin(self.voucher_keys.guest_routes.has_left(delegation, self.node.env.clock.now())).await
-            {
+            let delegation = &trusted.delegation;
+            if Box::pin(self.voucher_keys.guest_routes.has_left(delegation, self.node.env.clock.now())).await {
                 // The account may have moved just after the voucher was issued, so a retry can succeed.
                 tracing::warn!(account = %signer_account, cell = %delegation.route.cell, "a former cell has vouched for an account");
                 return Err(OpError::Overloaded(Reason::AccountMoving).into());
@@ -76,28 +72,18 @@ impl S3Api {
     async fn open_voucher(&self, text: &[u8], scope: &CredentialScope) -> Result<TrustedVoucher, Error> {
         const MESSAGE: &str = "This cell cannot verify the signature of an account in another cell.";
         let now = self.node.env.clock.wall_time();
-        let opened = match Voucher::verify(text, scope, now) {
-            Some((voucher, delegation)) => {
-                let scheme = Scheme::Signed { issuer_key: delegation.issuer_key.clone() };
-                Some((TrustedVoucher { voucher, delegation: Some(delegation.into()) }, scheme))
-            }
-            None => self
-                .voucher_keys
-                .shared_key()
-                .and_then(|key| Voucher::decrypt(text, &key, scope, now))
-                .map(|voucher| (TrustedVoucher { voucher, delegation: None }, Scheme::SharedKey)),
-        };
-        let Some((voucher, scheme)) = opened else {
+        let Some((voucher, delegation)) = Voucher::verify(text, scope, now) else {
             tracing::warn!(access_key = scope.access_key, "the voucher of another cell is invalid or has expired");
             return Err(self.unless_clock_may_be_wrong(Error::new(Code::AccessDenied, MESSAGE)));
         };
 
-        if self.voucher_keys.find_or_update(|trust| trust.accepts(&scheme, now).then_some(())).await.is_none() {
+        let issuer_key = &delegation.issuer_key;
+        if self.voucher_keys.find_or_update(|trust| trust.accepts(issuer_key, now).then_some(())).await.is_none() {
             // Either this node or the issuing one may have missed a change, so a retry can succeed.
-            tracing::warn!(access_key = scope.access_key, ?scheme, "this node does not trust the issuer of a voucher");
+            tracing::warn!(access_key = scope.access_key, %issuer_key, "this node does not trust the issuer of a voucher");
             return Err(Error::new(Code::ServiceUnavailable, MESSAGE).with_retry_after(1).mark_not_executed());
         }
-        Ok(voucher)
+        Ok(TrustedVoucher { voucher, delegation: delegation.into() })
     }
 
     /// Authenticates a request with a voucher from the signer's cell. Returns the call to execute. For a copy between
@@ -147,12 +133,6 @@ fn compare_with_request(
     signature: &RequestSignature,
     trusted: &TrustedVoucher,
 ) -> Result<ChunkVerification, Error> {
-    let verifier = trusted.voucher.verifier;
-    let Some(delegation) = &trusted.delegation else {
-        let key = signature.verify_with_signing_key(verifier, &cx.head)?;
-        return Ok(ChunkVerification::WithKey(key, signature.signature.clone()));
-    };
-
     // The client may have signed the length of its own body.
     if trusted.has_body_proof(cx)
         && let Some(len) = cx.head.parse_header::<u64>("content-length")?
@@ -160,8 +140,9 @@ fn compare_with_request(
         cx.head_mut()?.headers.insert(header::CONTENT_LENGTH, len.saturating_sub(BODY_PROOF_BYTES as u64).into());
     }
 
-    if signature.request_digest(&cx.head)? != verifier {
+    let digest = trusted.voucher.request_digest;
+    if signature.request_digest(&cx.head)? != digest {
         return Err(Code::SignatureDoesNotMatch.into());
     }
-    Ok(ChunkVerification::WithProof(Box::new(BodyProofCheck::new(delegation.cell_key.clone(), verifier))))
+    Ok(ChunkVerification::WithProof(Box::new(BodyProofCheck::new(trusted.delegation.cell_key.clone(), digest))))
 }

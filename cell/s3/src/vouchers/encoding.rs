@@ -1,51 +1,27 @@
-//! The contents of a voucher, and the two forms in which it travels: signed by the issuing cell, or, for older builds,
-//! encrypted with a key that all machines share.
+//! The contents of a voucher, and the signed form in which it travels.
 
 use crate::{share_scope::ShareScope, signature::CredentialScope};
 use base64::{Engine as _, engine::general_purpose::STANDARD_NO_PAD as BASE64};
-use bulkhead_cell_index::cell_key::CellKey;
 use bulkhead_cell_ops::identities::attributes::CallerAttributes;
 use bulkhead_model::{Timestamp, api::delegations::Delegation, headers::SIGNED_VOUCHER_PREFIX};
 use bulkhead_policy::{Identity, WebIdentity};
 use bulkhead_raft_store::record::append_unversioned;
-use bulkhead_service::{
-    auth::Token,
-    delegation::{self, KeyPair, StatementKind},
-    env::Rng,
-};
-use hmac::{Hmac, KeyInit as _, Mac as _};
+use bulkhead_service::delegation::{self, KeyPair, StatementKind};
 use serde::{Deserialize, Serialize};
-use sha2::Sha256;
 
 /// The first byte of a voucher identifies its format. This is the format for all credentials except those of share
 /// links, which can read only one object. An incompatible change to [`Voucher`] needs a new number. Appending fields is
 /// compatible, because builds ignore trailing bytes that they do not know.
 const FORMAT_WITHOUT_SHARE_SCOPE: u8 = 1;
-/// The format that has a [`ShareScope`] before the other fields. Older builds reject it, which is intended because they
-/// would not limit the credentials to the shared object.
+/// The format that has a [`ShareScope`] before the other fields.
 const FORMAT_WITH_SHARE_SCOPE: u8 = 2;
-/// Associated data that prevents a voucher from being mistaken for other data encrypted with the same key.
-const ASSOCIATED_DATA: &[u8] = b"voucher";
-
-/// The key that encrypts vouchers for older builds. It is derived from the machine token, so all cells have it.
-#[derive(Debug, Clone)]
-pub struct SharedKey(CellKey);
-
-impl SharedKey {
-    pub fn new(machine_token: &Token) -> Self {
-        let mac =
-            Hmac::<Sha256>::new_from_slice(&machine_token.current_value()).expect("HMAC takes keys of any length");
-        Self(CellKey::new(mac.chain_update(b"vouchers").finalize().into_bytes().into()))
-    }
-}
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Voucher {
     /// The access key, date, region and service of the signature.
     pub scope: [String; 4],
-    /// In a signed voucher, the digest of the one request that the issuer has verified. In an encrypted voucher, the
-    /// signing key for `scope`.
-    pub verifier: [u8; 32],
+    /// The digest of the one request that the issuer has verified.
+    pub request_digest: [u8; 32],
     pub expires: Timestamp,
     pub holder: Identity,
     /// The JSON documents of the holder's policies.
@@ -53,7 +29,7 @@ pub struct Voucher {
     /// The session policy, which further limits the permissions of temporary credentials or of a custom key.
     pub session_policy: Option<String>,
     /// The holder's attributes for policy conditions, such as tags. They are encoded separately, after the fields
-    /// above. `None` if an older build created the voucher, or if the attributes made the voucher too long.
+    /// above. `None` if the attributes made the voucher too long.
     #[serde(skip)]
     pub attributes: Option<(CallerAttributes, Option<WebIdentity>)>,
     /// The person who uses the credentials, for the audit trail. It is encoded after the attributes, and is omitted if
@@ -86,7 +62,7 @@ impl Voucher {
         format!("{SIGNED_VOUCHER_PREFIX}{}", BASE64.encode(bytes))
     }
 
-    /// Returns a signed voucher if it is valid and its issuer holds a delegation for the holder's account. The caller
+    /// Returns the voucher if it is valid and its issuer holds a delegation for the holder's account. The caller
     /// must still check that it trusts the issuer of that delegation.
     pub fn verify(text: &[u8], scope: &CredentialScope, now: Timestamp) -> Option<(Self, Delegation)> {
         let bytes = BASE64.decode(text.strip_prefix(SIGNED_VOUCHER_PREFIX.as_bytes())?).ok()?;
@@ -98,15 +74,6 @@ impl Voucher {
             && delegation::is_authentic(&delegation)
             && delegation::is_signed_by(&delegation.cell_key, StatementKind::Voucher, &contents, &signature);
         is_valid.then_some((voucher, delegation))
-    }
-
-    pub fn encrypt(&self, key: &SharedKey, rng: &Rng) -> String {
-        BASE64.encode(key.0.encrypt_bytes(rng, &self.to_bytes(), ASSOCIATED_DATA))
-    }
-
-    /// Returns an encrypted voucher if it is valid.
-    pub fn decrypt(text: &[u8], key: &SharedKey, scope: &CredentialScope, now: Timestamp) -> Option<Self> {
-        Self::from_bytes(&key.0.decrypt_bytes(&BASE64.decode(text).ok()?, ASSOCIATED_DATA).ok()?, scope, now)
     }
 
     fn to_bytes(&self) -> Vec<u8> {
@@ -142,7 +109,7 @@ impl Voucher {
         let (mut voucher, mut rest) = postcard::take_from_bytes::<Self>(bytes).ok()?;
         voucher.share_scope = share_scope;
         if let Identity::Session { role_id: id, .. } = &mut voucher.holder {
-            (*id, rest) = postcard::take_from_bytes(rest).unwrap_or_default();
+            (*id, rest) = postcard::take_from_bytes(rest).ok()?;
         }
 
         if !rest.is_empty() {
@@ -155,19 +122,16 @@ impl Voucher {
     }
 }
 
-/// Fuzz target. The input is used first as a forged voucher, which must be rejected. It is then encrypted with the real
-/// key, to test the decoding of a voucher's plaintext.
+/// Fuzz target. The input is used first as a forged voucher, which must be rejected, and then as a voucher's contents.
 #[cfg(any(test, fuzzing))]
 pub fn fuzz(input: &[u8]) {
-    let key = SharedKey(CellKey::new([1; 32]));
-    let rng = Rng::from_seed(1);
     let scope = CredentialScope::parse("AKIAIOSFODNN7EXAMPLE/20261120/us-east-1/s3/aws4_request").expect("a scope");
-    let decrypt = |text: &str| Voucher::decrypt(text.as_bytes(), &key, &scope, Timestamp(0));
-    assert!(std::str::from_utf8(input).ok().and_then(decrypt).is_none(), "a forged voucher was accepted");
     let signed_form = format!("{SIGNED_VOUCHER_PREFIX}{}", BASE64.encode(input));
     assert!(Voucher::verify(signed_form.as_bytes(), &scope, Timestamp(0)).is_none(), "a forged voucher was accepted");
-    if let Some(voucher) = decrypt(&BASE64.encode(key.0.encrypt_bytes(&rng, input, ASSOCIATED_DATA))) {
-        assert_eq!(decrypt(&voucher.encrypt(&key, &rng)), Some(voucher));
+
+    let decode = |bytes: &[u8]| Voucher::from_bytes(bytes, &scope, Timestamp(0));
+    if let Some(voucher) = decode(input) {
+        assert_eq!(decode(&voucher.to_bytes()), Some(voucher));
     }
 }
 
@@ -176,10 +140,7 @@ mod tests {
     use super::*;
     use bulkhead_cell_ops::identities::special_sessions::SharedObject;
     use bulkhead_model::AccountId;
-
-    fn voucher_key(token_letter: &str) -> SharedKey {
-        SharedKey::new(&Token::new(&token_letter.repeat(32)).expect("long enough"))
-    }
+    use bulkhead_service::auth::Token;
 
     fn scope() -> CredentialScope {
         CredentialScope::parse("AKIAIOSFODNN7EXAMPLE/20261120/us-east-1/s3/aws4_request").expect("a scope")
@@ -190,7 +151,7 @@ mod tests {
         let expires = Timestamp(9);
         Voucher {
             scope,
-            verifier: [3; 32],
+            request_digest: [3; 32],
             expires,
             holder,
             policies: vec!["{}".into()],
@@ -202,20 +163,17 @@ mod tests {
     }
 
     #[test]
-    fn voucher_is_valid_only_for_its_scope_time_and_fleet() {
+    fn voucher_is_valid_only_for_its_scope_and_time() {
         let scope = scope();
         let account = AccountId::new(AccountId::FIRST).expect("in range");
         let voucher = voucher(Identity::User { account, path: "/".into(), name: "bob".into(), id: "AIDA1".into() });
-        let text = voucher.encrypt(&voucher_key("a"), &Rng::from_seed(1));
-        let decrypt = |token_letter, scope, now| {
-            Voucher::decrypt(text.as_bytes(), &voucher_key(token_letter), scope, Timestamp(now))
-        };
-        assert_eq!(decrypt("a", &scope, 8), Some(voucher));
-        assert_eq!(decrypt("a", &scope, 9), None, "the voucher has expired");
-        assert_eq!(decrypt("b", &scope, 8), None, "the voucher is from another fleet");
+        let bytes = voucher.to_bytes();
+        let decode = |scope, now| Voucher::from_bytes(&bytes, scope, Timestamp(now));
+        assert_eq!(decode(&scope, 8), Some(voucher));
+        assert_eq!(decode(&scope, 9), None, "the voucher has expired");
 
         let other_scope = CredentialScope { date: "20261121".into(), ..scope.clone() };
-        assert_eq!(decrypt("a", &other_scope, 8), None, "the voucher is for another day");
+        assert_eq!(decode(&other_scope, 8), None, "the voucher is for another day");
     }
 
     #[test]
@@ -245,7 +203,7 @@ mod tests {
     }
 
     #[test]
-    fn attributes_follow_the_fields_that_older_builds_read() {
+    fn attributes_follow_the_other_fields() {
         let without_attributes = voucher(Identity::Root(AccountId::new(AccountId::FIRST).expect("in range")));
         let attributes = CallerAttributes {
             tags: vec![("k".into(), "v".into())],
@@ -253,37 +211,29 @@ mod tests {
             ..CallerAttributes::default()
         };
         let with_attributes = Voucher { attributes: Some((attributes, None)), ..without_attributes.clone() };
-        let text = with_attributes.encrypt(&voucher_key("a"), &Rng::from_seed(1));
-        let bytes = voucher_key("a")
-            .0
-            .decrypt_bytes(&BASE64.decode(&text).expect("base64"), ASSOCIATED_DATA)
-            .expect("the voucher was encrypted with this key");
+        let bytes = with_attributes.to_bytes();
 
         assert_eq!(
             postcard::take_from_bytes(&bytes[1..]),
             Ok((without_attributes, &b"\x01\x01k\x01v\0\0\0\x01\x07\0"[..]))
         );
-        assert_eq!(Voucher::decrypt(text.as_bytes(), &voucher_key("a"), &scope(), Timestamp(8)), Some(with_attributes));
+        assert_eq!(Voucher::from_bytes(&bytes, &scope(), Timestamp(8)), Some(with_attributes));
     }
 
     #[test]
-    fn share_voucher_uses_format_that_older_builds_reject() {
+    fn share_scope_precedes_the_other_fields() {
         let share_scope =
             Some(ShareScope { object: SharedObject::new("bkt", "k", None).expect("valid"), expires: Timestamp(5) });
         let share_voucher =
             Voucher { share_scope, ..voucher(Identity::Root(AccountId::new(AccountId::FIRST).expect("in range"))) };
-        let text = share_voucher.encrypt(&voucher_key("a"), &Rng::from_seed(1));
-        let bytes = voucher_key("a")
-            .0
-            .decrypt_bytes(&BASE64.decode(&text).expect("base64"), ASSOCIATED_DATA)
-            .expect("the voucher was encrypted with this key");
+        let bytes = share_voucher.to_bytes();
 
         assert!(bytes.starts_with(b"\x02\x03bkt\x01k\0\x05"));
-        assert_eq!(Voucher::decrypt(text.as_bytes(), &voucher_key("a"), &scope(), Timestamp(8)), Some(share_voucher));
+        assert_eq!(Voucher::from_bytes(&bytes, &scope(), Timestamp(8)), Some(share_voucher));
     }
 
     #[test]
-    fn role_id_is_optional_in_voucher_encoding() {
+    fn role_id_follows_the_other_fields() {
         let account = AccountId::new(AccountId::FIRST).expect("in range");
         let role_voucher = |id: Option<&str>| {
             let path = "/".into();
@@ -292,21 +242,8 @@ mod tests {
             voucher(Identity::Session { account, path, role, role_id: id.map(str::to_owned), session_name: session })
         };
 
-        let decrypt = |text: &str| Voucher::decrypt(text.as_bytes(), &voucher_key("a"), &scope(), Timestamp(8));
-        let text = role_voucher(Some("AROA1")).encrypt(&voucher_key("a"), &Rng::from_seed(1));
-        assert_eq!(decrypt(&text), Some(role_voucher(Some("AROA1"))));
-
-        // Older builds write vouchers without the role id. The last assertion checks that they can also decode a new
-        // voucher.
-        let bytes = append_unversioned(&role_voucher(None), vec![FORMAT_WITHOUT_SHARE_SCOPE]);
-        let old_format_text =
-            BASE64.encode(voucher_key("a").0.encrypt_bytes(&Rng::from_seed(1), &bytes, ASSOCIATED_DATA));
-        assert_eq!(decrypt(&old_format_text), Some(role_voucher(None)));
-
-        let bytes = voucher_key("a")
-            .0
-            .decrypt_bytes(&BASE64.decode(&text).expect("base64"), ASSOCIATED_DATA)
-            .expect("the voucher was encrypted with this key");
-        assert_eq!(postcard::from_bytes::<Voucher>(&bytes[1..]), Ok(role_voucher(None)));
+        let bytes = role_voucher(Some("AROA1")).to_bytes();
+        assert_eq!(postcard::take_from_bytes(&bytes[1..]), Ok((role_voucher(None), &b"\x01\x05AROA1"[..])));
+        assert_eq!(Voucher::from_bytes(&bytes, &scope(), Timestamp(8)), Some(role_voucher(Some("AROA1"))));
     }
 }

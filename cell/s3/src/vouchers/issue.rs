@@ -3,11 +3,10 @@
 use super::{
     VoucherTrust, body_proof,
     encoding::{Voucher, scope_fields},
-    keys::Authority,
 };
 use crate::{
     S3Api,
-    body::{discard, next_frame},
+    body::next_frame,
     body_declaration::{BodyDeclaration, Framing},
     chunked::{ChunkSignatureChain, Decoder},
     context::RequestContext,
@@ -17,16 +16,15 @@ use crate::{
     share_scope::ShareScope,
     signature::{CredentialScope, RequestSignature, SigningKey, keys::Signer},
 };
-use bulkhead_cell_index::date::amz_date;
-use bulkhead_cell_limits::{CLOCK_SKEW_SECONDS_MAX, PART_BYTES_MAX, vouchers::VOUCHER_LIFETIME};
+use bulkhead_cell_limits::{PART_BYTES_MAX, vouchers::VOUCHER_LIFETIME};
 use bulkhead_cell_ops::{OpError, identities::attributes::CallerAttributes};
-use bulkhead_model::{headers, rejection::Reason};
+use bulkhead_model::{api::delegations::Delegation, headers, rejection::Reason};
 use bulkhead_policy::{Caller, Policy};
 use bulkhead_s3::{credential, vouched_request};
 use bulkhead_service::delegation::KeyPair;
 use bytes::{Bytes, BytesMut};
 use http::{Method, StatusCode};
-use std::{sync::Arc, time::Duration};
+use std::sync::Arc;
 
 /// A client's request whose signature this cell has verified.
 struct VerifiedRequest {
@@ -60,48 +58,26 @@ impl S3Api {
     }
 
     async fn issue_voucher(&self, cx: &mut RequestContext, scope: &CredentialScope) -> Result<String, Error> {
-        let (signer, secret) = self.look_up_signer(cx, &scope.access_key).await?;
+        let (signer, _) = self.look_up_signer(cx, &scope.access_key).await?;
         let account = signer.credential.account;
         self.reject_if_signer_account_moved(cx, account)?;
 
         let keys = &self.voucher_keys;
         let clock = &self.node.env.clock;
-        let find_authority = |trust: &VoucherTrust| {
-            keys.key_pairs()
-                .find_map(|pair| Some((trust.authority(account, &pair.public_key(), clock.wall_time())?, pair)))
+        let find_delegation = |trust: &VoucherTrust| {
+            keys.key_pairs().find_map(|pair| {
+                Some((trust.delegation(account, &pair.public_key(), clock.wall_time())?.clone(), pair))
+            })
         };
-        match (keys.find_or_update(find_authority).await, keys.shared_key()) {
-            (Some((Authority::Delegated(delegation), key_pair)), _) => {
-                let request = self.verify_vouched_request(cx, scope).await?;
-                let voucher = self.build_voucher(&request.signer, scope, request.digest)?;
-                encode_within_limit(voucher, headers::VOUCHER_CHARACTERS_MAX, |voucher| {
-                    voucher.sign(&key_pair, &delegation)
-                })
-            }
-            (Some((Authority::SharedKey, _)), Some(shared_key)) => {
-                // A stolen machine must not be able to collect the signing keys of later days.
-                let latest_request_time = clock.wall_time().plus(Duration::from_secs(CLOCK_SKEW_SECONDS_MAX.into()));
-                if scope.date.as_str() > &amz_date(latest_request_time)[..8] {
-                    return Err(self.unless_clock_may_be_wrong(Code::RequestTimeTooSkewed.into()));
-                }
+        let Some((delegation, key_pair)) = keys.find_or_update(find_delegation).await else {
+            let message =
+                "Your account cannot use buckets in other cells until its cell has reached the control plane.";
+            return Err(Error::new(Code::ServiceUnavailable, message).with_retry_after(1).mark_not_executed());
+        };
 
-                // Reading the client's head keeps the connection usable.
-                if let Some(body) = cx.body.take() {
-                    discard(body).await;
-                }
-
-                let voucher =
-                    self.build_voucher(&signer, scope, signer.signing_key_cache.get_or_derive(&secret, scope))?;
-                encode_within_limit(voucher, headers::ENCRYPTED_VOUCHER_CHARACTERS_MAX, |voucher| {
-                    voucher.encrypt(&shared_key, &self.node.env.rng)
-                })
-            }
-            (Some((Authority::SharedKey, _)), None) | (None, _) => {
-                let message =
-                    "Your account cannot use buckets in other cells until its cell has reached the control plane.";
-                Err(Error::new(Code::ServiceUnavailable, message).with_retry_after(1).mark_not_executed())
-            }
-        }
+        let request = self.verify_vouched_request(cx, scope).await?;
+        let voucher = self.build_voucher(&request.signer, scope, request.digest)?;
+        sign_within_limit(voucher, &key_pair, &delegation)
     }
 
     /// Reads the head of the client's request from the body of the router's, and verifies its signature. The bucket's
@@ -111,10 +87,7 @@ impl S3Api {
         cx: &mut RequestContext,
         scope: &CredentialScope,
     ) -> Result<VerifiedRequest, Error> {
-        let Some(head_len) = cx.head.parse_header::<usize>(headers::VOUCHED_HEAD_BYTES)? else {
-            let message = "The router must be upgraded before it can forward requests between cells.";
-            return Err(Error::new(Code::AccessDenied, message));
-        };
+        let head_len = cx.head.parse_header::<usize>(headers::VOUCHED_HEAD_BYTES)?.ok_or(Code::AccessDenied)?;
         if head_len > vouched_request::HEAD_BYTES_MAX {
             return Err(Code::InvalidRequest.into());
         }
@@ -180,7 +153,12 @@ impl S3Api {
         key_pair.ok_or_else(|| OpError::Overloaded(Reason::AccountMoving).into())
     }
 
-    fn build_voucher(&self, signer: &Signer, scope: &CredentialScope, verifier: [u8; 32]) -> Result<Voucher, Error> {
+    fn build_voucher(
+        &self,
+        signer: &Signer,
+        scope: &CredentialScope,
+        request_digest: [u8; 32],
+    ) -> Result<Voucher, Error> {
         let Caller::Authenticated(holder) = signer.identity.clone() else { return Err(Code::AccessDenied.into()) };
         let document = |policy: &Arc<Policy>| policy.document().to_owned();
         let expires = self.node.env.clock.wall_time().plus(VOUCHER_LIFETIME);
@@ -188,7 +166,7 @@ impl S3Api {
 
         Ok(Voucher {
             scope: scope_fields(scope),
-            verifier,
+            request_digest,
             expires: key_expires_at.map_or(expires, |key_expires_at| key_expires_at.min(expires)),
             policies: signer.policies.identity_policies.iter().map(document).collect(),
             session_policy: signer.policies.session_policy.as_ref().map(document),
@@ -203,16 +181,13 @@ impl S3Api {
     }
 }
 
-fn encode_within_limit(
-    mut voucher: Voucher,
-    max_len: usize,
-    encode: impl Fn(&Voucher) -> String,
-) -> Result<String, Error> {
-    let mut text = encode(&voucher);
+fn sign_within_limit(mut voucher: Voucher, key_pair: &KeyPair, delegation: &Delegation) -> Result<String, Error> {
+    let max_len = headers::VOUCHER_CHARACTERS_MAX;
+    let mut text = voucher.sign(key_pair, delegation);
     if text.len() > max_len {
         // Drop the attributes to make the voucher fit. The holder then loses only access that depends on them.
         voucher.attributes = None;
-        text = encode(&voucher);
+        text = voucher.sign(key_pair, delegation);
     }
 
     if text.len() > max_len {

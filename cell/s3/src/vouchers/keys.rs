@@ -1,8 +1,8 @@
 //! The keys and delegations with which a node issues and accepts vouchers.
 
-use super::{GuestRoutes, encoding::SharedKey};
+use super::GuestRoutes;
 use bulkhead_cell_limits::vouchers::{
-    DELEGATION_REMAINING_MIN, DELEGATION_WAIT_TIMEOUT, DELEGATION_WAITERS_MAX, PREVIOUS_SCHEME_GRACE,
+    DELEGATION_REMAINING_MIN, DELEGATION_WAIT_TIMEOUT, DELEGATION_WAITERS_MAX, PREVIOUS_ISSUER_GRACE,
 };
 use bulkhead_model::{
     AccountId, Timestamp,
@@ -13,31 +13,31 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use tokio::sync::{mpsc, oneshot, watch};
 
-/// How the fleet's vouchers are authenticated.
+/// The saved form of the control plane's public key, with which it signs delegations.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(super) enum Scheme {
+enum Issuer {
+    /// Found only in files that earlier releases saved. It trusts no key, so the node fetches the key again.
     SharedKey,
-    /// Cells sign their vouchers, and the control plane signs delegations with this key.
     Signed {
         issuer_key: String,
     },
 }
 
-/// How a node authenticates the vouchers that it issues for an account.
-#[derive(Debug, PartialEq, Eq)]
-pub(super) enum Authority {
-    SharedKey,
-    Delegated(Delegation),
+impl Issuer {
+    fn has_key(&self, key: &str) -> bool {
+        matches!(self, Self::Signed { issuer_key } if issuer_key == key)
+    }
 }
 
-/// The voucher scheme and the delegations that a node has fetched from the control plane. They contain no secret. A
-/// node that has fetched nothing neither issues nor accepts vouchers.
+/// The public keys and the delegations that a node has fetched from the control plane. They contain no secret. A node
+/// that has fetched nothing neither issues nor accepts vouchers.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VoucherTrust {
-    scheme: Option<Scheme>,
-    /// The scheme before the last change, and the time until which its vouchers are accepted.
-    previous: Option<(Scheme, Timestamp)>,
+    #[serde(rename = "scheme")]
+    issuer: Option<Issuer>,
+    /// The issuer before the last change, and the time until which its delegations are accepted.
+    previous: Option<(Issuer, Timestamp)>,
     /// The other keys of the control plane, while its key is being replaced.
     #[serde(default)]
     other_issuer_keys: Vec<String>,
@@ -45,15 +45,11 @@ pub struct VoucherTrust {
 }
 
 impl VoucherTrust {
-    /// Applies a response of the control plane. A node never returns to the shared key, because the control plane may
-    /// have been recovered from an old snapshot.
+    /// Applies a response of the control plane.
     pub fn update(&mut self, response: DelegationResponse, now: Timestamp) {
-        let scheme = match response.issuer_key {
-            Some(issuer_key) => Scheme::Signed { issuer_key },
-            None => self.scheme.clone().unwrap_or(Scheme::SharedKey),
-        };
-        if self.scheme.as_ref() != Some(&scheme) {
-            self.previous = self.scheme.replace(scheme).map(|previous| (previous, now.plus(PREVIOUS_SCHEME_GRACE)));
+        let issuer = Issuer::Signed { issuer_key: response.issuer_key };
+        if self.issuer.as_ref() != Some(&issuer) {
+            self.previous = self.issuer.replace(issuer).map(|previous| (previous, now.plus(PREVIOUS_ISSUER_GRACE)));
         }
 
         self.other_issuer_keys = response.other_issuer_keys;
@@ -63,33 +59,32 @@ impl VoucherTrust {
 
     /// Whether the cell with this public key should ask for a new delegation for the account.
     pub fn needs_delegation(&self, account: AccountId, cell_key: &str, now: Timestamp) -> bool {
-        match self.authority(account, cell_key, now.plus(DELEGATION_REMAINING_MIN)) {
-            Some(Authority::Delegated(delegation)) => self.other_issuer_keys.contains(&delegation.issuer_key),
-            Some(Authority::SharedKey) => false,
-            None => true,
-        }
+        self.delegation(account, cell_key, now.plus(DELEGATION_REMAINING_MIN))
+            .is_none_or(|delegation| self.other_issuer_keys.contains(&delegation.issuer_key))
     }
 
-    pub(super) fn authority(&self, account: AccountId, cell_key: &str, now: Timestamp) -> Option<Authority> {
-        let Scheme::Signed { issuer_key } = self.scheme.as_ref()? else { return Some(Authority::SharedKey) };
-        let delegation = self.delegations.get(&account)?;
-        let is_trusted =
-            delegation.issuer_key == *issuer_key || self.other_issuer_keys.contains(&delegation.issuer_key);
-        let is_usable = is_trusted && delegation.cell_key == cell_key && now < delegation.expires_at;
-        is_usable.then(|| Authority::Delegated(delegation.clone()))
+    /// Returns the delegation with which the cell with this public key can vouch for the account.
+    pub(super) fn delegation(&self, account: AccountId, cell_key: &str, now: Timestamp) -> Option<&Delegation> {
+        self.delegations.get(&account).filter(|delegation| {
+            self.is_key_in_use(&delegation.issuer_key) && delegation.cell_key == cell_key && now < delegation.expires_at
+        })
     }
 
-    pub(super) fn accepts(&self, scheme: &Scheme, now: Timestamp) -> bool {
-        self.scheme.as_ref() == Some(scheme)
-            || matches!(scheme, Scheme::Signed { issuer_key } if self.other_issuer_keys.contains(issuer_key))
-            || self.previous.as_ref().is_some_and(|(previous, until)| previous == scheme && now < *until)
+    /// Whether this node accepts vouchers whose delegation is signed with this key.
+    pub(super) fn accepts(&self, issuer_key: &str, now: Timestamp) -> bool {
+        self.is_key_in_use(issuer_key)
+            || self.previous.as_ref().is_some_and(|(previous, until)| previous.has_key(issuer_key) && now < *until)
+    }
+
+    fn is_key_in_use(&self, issuer_key: &str) -> bool {
+        self.issuer.as_ref().is_some_and(|issuer| issuer.has_key(issuer_key))
+            || self.other_issuer_keys.iter().any(|key| key == issuer_key)
     }
 }
 
 /// A node's keys for vouchers.
 pub struct VoucherKeys {
     admin_token: Token,
-    machine_token: Token,
     trust: watch::Receiver<VoucherTrust>,
     update_requests: mpsc::Sender<oneshot::Sender<()>>,
     pub(super) guest_routes: GuestRoutes,
@@ -103,24 +98,17 @@ pub struct VoucherTrustUpdater {
 }
 
 impl VoucherKeys {
-    pub fn new(admin_token: &Token, machine_token: &Token, guest_routes: GuestRoutes) -> (Self, VoucherTrustUpdater) {
+    pub fn new(admin_token: &Token, guest_routes: GuestRoutes) -> (Self, VoucherTrustUpdater) {
         let (trust_sender, trust) = watch::channel(VoucherTrust::default());
         let (update_requests, requests) = mpsc::channel(DELEGATION_WAITERS_MAX);
         let updater = VoucherTrustUpdater { trust: trust_sender, requests };
         let admin_token = admin_token.clone();
-        let machine_token = machine_token.clone();
-        (Self { admin_token, machine_token, trust, update_requests, guest_routes }, updater)
+        (Self { admin_token, trust, update_requests, guest_routes }, updater)
     }
 
     /// Returns the cell's key pairs, starting with the current one.
     pub(super) fn key_pairs(&self) -> impl Iterator<Item = KeyPair> + use<> {
         KeyPair::all_for_cell(&self.admin_token)
-    }
-
-    /// Returns `None` once the machine token is retired.
-    pub(super) fn shared_key(&self) -> Option<SharedKey> {
-        let shared_key = SharedKey::new(&self.machine_token);
-        (!self.machine_token.is_retired()).then_some(shared_key)
     }
 
     /// Returns the result of `find`. If there is none, tries again after asking the control plane for an update.
@@ -161,32 +149,35 @@ mod tests {
             issuer_key: issuer_key.into(),
             signature: String::new(),
         };
-        DelegationResponse { issuer_key: Some(issuer_key.into()), delegations: vec![delegation], ..Default::default() }
+        DelegationResponse { issuer_key: issuer_key.into(), delegations: vec![delegation], ..Default::default() }
     }
 
     #[test]
-    fn shared_key_is_accepted_only_until_shortly_after_the_switch() {
+    fn previous_issuer_is_accepted_only_until_shortly_after_a_change() {
         let mut trust = VoucherTrust::default();
-        assert!(!trust.accepts(&Scheme::SharedKey, NOW) && trust.authority(account(), "cell", NOW).is_none());
+        assert!(!trust.accepts("old", NOW));
 
-        trust.update(DelegationResponse::default(), NOW);
-        assert_eq!(trust.authority(account(), "cell", NOW), Some(Authority::SharedKey));
+        trust.update(response("old", DAY), NOW);
+        assert!(trust.accepts("old", NOW) && !trust.accepts("new", NOW));
 
-        trust.update(response("issuer", DAY), NOW);
-        let after_grace = NOW.plus(PREVIOUS_SCHEME_GRACE);
-        assert!(trust.accepts(&Scheme::SharedKey, NOW) && !trust.accepts(&Scheme::SharedKey, after_grace));
-
-        trust.update(DelegationResponse::default(), after_grace);
-        assert!(!trust.accepts(&Scheme::SharedKey, after_grace), "an outdated control plane undid the switch");
-        assert!(matches!(trust.authority(account(), "cell", after_grace), Some(Authority::Delegated(_))));
+        trust.update(response("new", DAY), NOW);
+        let after_grace = NOW.plus(PREVIOUS_ISSUER_GRACE);
+        assert!(trust.accepts("old", NOW) && !trust.accepts("old", after_grace) && trust.accepts("new", after_grace));
     }
 
     #[test]
-    fn new_node_of_a_switched_fleet_never_accepts_the_shared_key() {
-        let mut trust = VoucherTrust::default();
-        trust.update(response("issuer", DAY), NOW);
-        assert!(!trust.accepts(&Scheme::SharedKey, NOW));
-        assert!(!trust.accepts(&Scheme::Signed { issuer_key: "another".into() }, NOW));
+    fn saved_shared_key_makes_the_node_fetch_delegations() {
+        let saved = r#"{"scheme":"shared_key","previous":null,"delegations":{}}"#;
+        let mut trust: VoucherTrust = serde_json::from_str(saved).expect("a file of release 0.1.0");
+        assert!(trust.needs_delegation(account(), "cell", NOW) && !trust.accepts("issuer", NOW));
+
+        trust.update(response("issuer", DAY * 9), NOW);
+        assert!(!trust.needs_delegation(account(), "cell", NOW));
+        let saved = serde_json::to_string(&trust).expect("encodable");
+        assert!(
+            saved.starts_with(r#"{"scheme":{"signed":{"issuer_key":"issuer"}},"previous":["shared_key","#),
+            "{saved}"
+        );
     }
 
     #[test]
@@ -195,11 +186,11 @@ mod tests {
         trust.update(response("issuer", DAY * 9), NOW);
         assert!(!trust.needs_delegation(account(), "cell", NOW));
         assert!(trust.needs_delegation(account(), "cell", NOW.plus(DAY)));
-        assert!(trust.authority(account(), "cell", NOW.plus(DAY * 8)).is_some());
+        assert!(trust.delegation(account(), "cell", NOW.plus(DAY * 8)).is_some());
         assert!(trust.needs_delegation(account(), "new cell key", NOW));
 
         trust.update(
-            DelegationResponse { issuer_key: Some("new issuer".into()), delegations: Vec::new(), ..Default::default() },
+            DelegationResponse { issuer_key: "new issuer".into(), delegations: Vec::new(), ..Default::default() },
             NOW,
         );
         assert!(trust.needs_delegation(account(), "cell", NOW));

@@ -6,8 +6,6 @@
 //!
 //! A voucher has the identity and policies of the signer, but no key, and is valid for that request alone. It is signed
 //! by the issuing cell, and includes the control plane's delegation of the account to that cell.
-//!
-//! While a fleet has older builds, vouchers are instead encrypted with a shared key, and contain a signing key.
 
 mod accept;
 mod body_proof;

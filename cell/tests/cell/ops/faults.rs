@@ -69,7 +69,7 @@ fn first_node_s3_service(cell: &TestCell) -> bulkhead_cell_s3::S3Service {
     let no_control_plane =
         bulkhead_service::client::FailoverClient::new(bulkhead_service::client::Client::new(None, None), &[]);
     let guest_routes = bulkhead_cell_s3::GuestRoutes::new(identity.cell.clone(), no_control_plane);
-    let (voucher_keys, _) = bulkhead_cell_s3::VoucherKeys::new(&token, &token, guest_routes);
+    let (voucher_keys, _) = bulkhead_cell_s3::VoucherKeys::new(&token, guest_routes);
     bulkhead_cell_s3::build_service(cell.node(0).clone(), CellKey::new([7; 32]), voucher_keys, guards, &identity)
 }
 

@@ -253,7 +253,6 @@ fn control_plane_problems(
 
     let import_job = cx.job_runner.list().into_iter().find(|job| job.job == IMPORT_RESTRICTIONS_JOB_NAME);
     detected_problems.extend(import_job.as_ref().and_then(rules::action_needed::restriction_import_problem));
-    detected_problems.extend(cx.health.signed_vouchers_blocker.lock().as_deref().map(rules::unsigned_vouchers_problem));
     detected_problems.extend(
         secrets::problems(cx, now)
             .unwrap_or_else(|error| vec![rules::health_unknown_problem("secrets", error.to_string())]),

@@ -31,9 +31,7 @@ pub use damage::replace_counts_with_damaged_objects;
 pub use failover::{FailoverCandidate, down_cell, suggest_failover};
 pub use nodes::{NodeReports, index_damage_problem, node_problems};
 pub use operations::{leftover_copy_problem, move_problem, operation_problem, rollout_problem};
-pub use processes::{
-    directory_snapshot_problem, process_problems, tls_certificate_problems, unsigned_vouchers_problem,
-};
+pub use processes::{directory_snapshot_problem, process_problems, tls_certificate_problems};
 pub use queues::queue_problems;
 pub use requests::{ignore_refusals_of_full_cell, is_refusing_uploads, request_failure_problem};
 pub use workers::{stalled_replication_problems, worker_problem};

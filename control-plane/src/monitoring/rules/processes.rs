@@ -128,17 +128,6 @@ pub fn directory_snapshot_problem(node: NodeId, age: Duration, interval: Duratio
     (age > interval * 2).then(|| warning(ProblemKind::DirectorySnapshotOld, &subject, description, "none", remediation))
 }
 
-/// Reports a cell or router whose build keeps the fleet from switching to signed vouchers.
-pub fn unsigned_vouchers_problem(subject: &str) -> DetectedProblem {
-    warning(
-        ProblemKind::BuildsDiffer,
-        subject,
-        "runs an older build, so anyone with the machine token can still act as any account",
-        "none",
-        "upgrade it; the fleet then stops trusting the machine token for requests between cells",
-    )
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -96,14 +96,12 @@ pub(super) struct ReplicationSource<'c> {
     pub account: AccountId,
     /// The number that the cell assigned to this job when it revoked the tickets of earlier jobs.
     pub job_number: u64,
-    /// Whether all cells can return receipts for replicas.
-    pub requires_receipts: bool,
 }
 
 /// Returns the permission that lets a worker read the versions to replicate from the account's cell, encrypted for the
 /// cell `peer`.
 pub(super) fn sender_access(
-    ReplicationSource { cell, account, job_number, requires_receipts }: ReplicationSource<'_>,
+    ReplicationSource { cell, account, job_number }: ReplicationSource<'_>,
     peer: &CellId,
 ) -> TransferAccess {
     TransferAccess {
@@ -111,7 +109,7 @@ pub(super) fn sender_access(
         account,
         grant: TicketGrant::SendReplicas { job_number },
         peer_cell: Some(peer.clone()),
-        terms: requires_receipts.then_some(bulkhead_transfer::terms::JobTerms::ReplicaReceipts),
+        terms: Some(bulkhead_transfer::terms::JobTerms::ReplicaReceipts),
     }
 }
 

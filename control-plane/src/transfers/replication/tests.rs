@@ -104,7 +104,7 @@ async fn replicas_are_encrypted_per_cell_and_only_rejection_fails_a_version() {
 
     let unreachable_cells = [(cell("c4"), TransferFailure::Transient("no answer".into()))].into();
     let (accesses, task) = plan::build_job(
-        ReplicationSource { cell: &cell("c1"), account: account(), job_number: 1, requires_receipts: false },
+        ReplicationSource { cell: &cell("c1"), account: account(), job_number: 1 },
         &destinations,
         &unreachable_cells,
     );
@@ -152,7 +152,7 @@ async fn old_cell_lists_replicating_accounts_by_their_queues() {
     let cell_client = start_fake_cell(
         &env,
         plan::sender_access(
-            ReplicationSource { cell: &cell("c1"), account: AccountId::PROBE, job_number: 0, requires_receipts: false },
+            ReplicationSource { cell: &cell("c1"), account: AccountId::PROBE, job_number: 0 },
             &cell("c1"),
         ),
         mpsc::channel(1).0,

@@ -37,9 +37,8 @@ pub struct DelegationRequest {
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct DelegationResponse {
-    /// The public key of the control plane. Absent while older builds still need vouchers that are encrypted with the
-    /// machine token.
-    pub issuer_key: Option<String>,
+    /// The public key of the control plane.
+    pub issuer_key: String,
     /// The other keys of the control plane, which it has while its key is being replaced.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub other_issuer_keys: Vec<String>,

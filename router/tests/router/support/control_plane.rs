@@ -16,7 +16,7 @@ use bulkhead_service::{
     Env,
     http::{ListenerOptions, ServerHandle, serve},
 };
-use http::{HeaderMap, HeaderValue, StatusCode, header};
+use http::{HeaderMap, HeaderValue, header};
 use std::{collections::HashMap, net::SocketAddr, sync::Arc};
 use tokio::sync::watch;
 
@@ -24,9 +24,6 @@ use tokio::sync::watch;
 struct PublishedState {
     table: RoutingTable,
     changes: Vec<VersionedChange>,
-    /// Whether to behave like an older build, which cannot return a digest of the routing table and sends the table
-    /// only as JSON.
-    is_old_build: bool,
     /// Whether the routing change feed tells routers to fetch the whole table. That fetch then never gets a response.
     requires_full_fetch: bool,
     has_pending_full_fetch: bool,
@@ -63,11 +60,6 @@ impl FakeControlPlane {
         self.state.send_modify(|state| state.table = table);
     }
 
-    /// Behaves like an old build that sends the table only as JSON.
-    pub fn simulate_old_build(&self) {
-        self.state.send_modify(|state| state.is_old_build = true);
-    }
-
     /// Publishes a change through the routing change feed.
     pub fn publish_change(&self, routing_change: RoutingChange) {
         self.state.send_modify(|state| {
@@ -102,7 +94,7 @@ async fn get_full_table(State(state): State<SharedState>, headers: HeaderMap) ->
     state.send_modify(|state| state.full_fetch_count += 1);
     let state = state.borrow();
     let is_binary_type = |accept_header: &HeaderValue| accept_header.as_bytes() == binary::CONTENT_TYPE.as_bytes();
-    if state.is_old_build || !headers.get_all(header::ACCEPT).iter().any(is_binary_type) {
+    if !headers.get_all(header::ACCEPT).iter().any(is_binary_type) {
         return Json(&state.table).into_response();
     }
 
@@ -110,12 +102,11 @@ async fn get_full_table(State(state): State<SharedState>, headers: HeaderMap) ->
     ([(header::CONTENT_TYPE, binary::CONTENT_TYPE)], bytes).into_response()
 }
 
-async fn get_digest(State(state): State<SharedState>) -> Result<Json<TableDigest>, StatusCode> {
-    let PublishedState { table, changes, is_old_build, requires_full_fetch, .. } = &*state.borrow();
-    if *is_old_build || *requires_full_fetch {
-        return Err(StatusCode::NOT_FOUND);
-    }
-    Ok(Json(TableDigest { version: table.version, digest: table.digest(), changes: changes.clone() }))
+async fn get_digest(State(state): State<SharedState>) -> Json<TableDigest> {
+    let PublishedState { table, changes, requires_full_fetch, .. } = &*state.borrow();
+    // The digest of an empty table matches no router's table.
+    let digest = if *requires_full_fetch { RoutingTable::default().digest() } else { table.digest() };
+    Json(TableDigest { version: table.version, digest, changes: changes.clone() })
 }
 
 async fn get_changes(

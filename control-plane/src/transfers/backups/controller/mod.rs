@@ -20,7 +20,6 @@ use super::{
 use crate::{
     accounts::plan::restrictions,
     context::{Context, task_pool::TaskPool},
-    delegations::read::uses_signed_vouchers,
     directory::{DirectoryError, read},
     limits::backups::{CONCURRENT_BACKUPS_PER_WORKER, CONCURRENT_RESTORE_CLEANUPS, CONCURRENT_RESTORES_PER_WORKER},
 };
@@ -188,7 +187,7 @@ async fn back_up(cx: &Context, account: AccountId) -> Result<(), BackupError> {
         needs_full_backup: record.is_unusable,
         due_at: record.backup.due_at,
         last_recorded_chain: record.backup.last_backup.map(|last| last.chain),
-        can_sign: uses_signed_vouchers(&cx.directory.local_view())?,
+        can_sign: true,
         read_at: started_at,
         progress: cx.running_backups.start(account),
     };

@@ -11,7 +11,6 @@ use super::plan::{self, Destinations, ReplicationSource};
 use crate::{
     cell_client::CellError,
     context::{Context, task_pool::TaskPool},
-    delegations::read::uses_signed_vouchers,
     directory::{DirectoryError, change_tracking::ChangeTracker, keys, read, rules::cell},
     dispatch::JobUpdate,
 };
@@ -165,9 +164,7 @@ async fn run_account_job(
             // destinations from its outdated directory.
             cx.directory.linearizable_view().await.map_err(transient_failure)?;
 
-            let requires_receipts =
-                uses_signed_vouchers(&cx.directory.local_view()).map_err(|error| transient_failure(error.into()))?;
-            let source = ReplicationSource { cell, account, job_number, requires_receipts };
+            let source = ReplicationSource { cell, account, job_number };
             let destinations = plan::locate_destinations(cx, account, &buckets).map_err(transient_failure)?;
             let resend_requests = plan::resend_requests(cx, &destinations).map_err(transient_failure)?;
             tokio::select! {

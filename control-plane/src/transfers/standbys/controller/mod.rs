@@ -15,7 +15,6 @@ use super::{command::StandbyCommand, plan::client_for_returned_cell};
 use crate::{
     cell_client::CellError,
     context::{Context, task_pool::FailureStreak},
-    delegations::read::uses_signed_vouchers,
     directory::{
         DirectoryError,
         format::V12,
@@ -313,16 +312,14 @@ impl StandbyMaintainer<'_> {
     ) -> StepResult {
         let cx = self.cx;
         let account = self.account;
-        let requires_signatures = uses_signed_vouchers(&cx.directory.local_view()).map_err(DirectoryError::from)?;
-        let can_continue =
-            |job: &UpdateJob| job.can_continue(&serving_client.cell, observed.record.start_epoch, requires_signatures);
+        let can_continue = |job: &UpdateJob| job.can_continue(&serving_client.cell, observed.record.start_epoch);
         let mut update_job = match update_job.filter(can_continue) {
             Some(update_job) => update_job,
             None => match prepare_update_job(cx, observed, serving_client, copy_client).boxed().await {
                 Ok(_) if observe_standby(cx, account, self.cell)?.as_ref() != Some(observed) => return Ok(Ok(())),
                 Ok(import_session) => {
                     self.is_feed_retained = false;
-                    UpdateJob::start(cx, clients, import_session, requires_signatures)
+                    UpdateJob::start(cx, clients, import_session)
                 }
                 Err(failure) => {
                     return self.record_job_result(observed, phase, clients, Err(failure)).boxed().await;

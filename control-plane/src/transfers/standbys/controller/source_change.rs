@@ -7,7 +7,6 @@
 use super::{propose, update_job::UpdateJob};
 use crate::{
     context::Context,
-    delegations::read::uses_signed_vouchers,
     directory::{
         read,
         record::moves::{CopyRecord, MovePurpose, MoveRecord, StandbyPhase},
@@ -81,8 +80,7 @@ async fn change_source_of_standby(
     let feed_end = source.status().await?.feed_end;
     let clients = (source, &copy_client);
     let import_session = ImportSession::begin(&copy_client, record.start_epoch).await?;
-    let requires_signatures = uses_signed_vouchers(&cx.directory.local_view())?;
-    let mut update_job = UpdateJob::start(cx, clients, import_session, requires_signatures);
+    let mut update_job = UpdateJob::start(cx, clients, import_session);
     loop {
         let report = update_job.next_report().await;
         if update_job.evaluate(report, clients, &cx.env.clock).await?.is_some() {
@@ -91,7 +89,7 @@ async fn change_source_of_standby(
     }
     drop(update_job);
 
-    // An unsigned sync point is only the worker's word, and changes that are missing now would never be sent.
+    // Changes that are missing now would never be sent.
     let copy_status = copy_client.status().await?;
     anyhow::ensure!(copy_status.next_feed_entry >= Some(feed_end), "the standby has not received all changes");
 

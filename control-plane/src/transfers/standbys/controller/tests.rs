@@ -226,8 +226,8 @@ async fn evaluate_signed_job(
     let cx = &fixture.cx;
     let client = &cx.cell_admin.transfer_client(&cell, account).await.expect("known").expect("running");
     let import_session = ImportSession::from_status(Epoch(1), &status(COPY_PRESENCE, 0));
-    let mut job = update_job::UpdateJob::start(cx, (client, client), import_session, true);
-    job.evaluate(report(job.digest_key.expect("a key")), (client, client), &cx.env.clock).await
+    let mut job = update_job::UpdateJob::start(cx, (client, client), import_session);
+    job.evaluate(report(job.digest_key), (client, client), &cx.env.clock).await
 }
 
 #[tokio::test]

@@ -1,7 +1,7 @@
 //! Supervises the worker job that sends an account's changes to its standby. The job regularly reports the digests
 //! (checksums) of the account and of the standby, which this module compares.
 //!
-//! Once all cells can sign their digests, a standby is neither recorded as verified nor rebuilt on a worker's word.
+//! The cells sign their digests, so a standby is neither recorded as verified nor rebuilt on a worker's word.
 
 use crate::{
     context::Context, dispatch::Job, limits::standbys::COMPARISON_REPORT_AGE_MAX, transfers::moves::controller::jobs,
@@ -19,8 +19,7 @@ pub(super) struct UpdateJob {
     source_cell: CellId,
     copy_epoch: Epoch,
     job: Job<UpdateStandby>,
-    /// `None` until all cells and workers support signatures.
-    pub(super) digest_key: Option<DigestKey>,
+    pub(super) digest_key: DigestKey,
     /// When the job was created. No worker can have started running it earlier.
     created_at: Instant,
     /// Whether the last sync point is older than `COMPARISON_REPORT_AGE_MAX`. That happens when another worker has
@@ -34,13 +33,9 @@ impl UpdateJob {
         cx: &Context,
         (source, copy_client): (&CellClient, &CellClient),
         import_session: ImportSession,
-        requires_signatures: bool,
     ) -> Self {
-        let digest_key = requires_signatures.then(|| {
-            let mut key = [0; 32];
-            cx.env.rng.fill(&mut key);
-            DigestKey(key)
-        });
+        let mut digest_key = DigestKey([0; 32]);
+        cx.env.rng.fill(&mut digest_key.0);
         let copy_epoch = import_session.start_epoch;
         let created_at = cx.env.clock.now();
         let job = jobs::create_export_job(
@@ -48,17 +43,15 @@ impl UpdateJob {
             copy_client.account,
             (&source.cell, &copy_client.cell),
             copy_epoch,
-            digest_key,
+            Some(digest_key),
             UpdateStandby { import_session },
         );
 
         Self { source_cell: source.cell.clone(), copy_epoch, job, digest_key, created_at, has_stale_sync_point: false }
     }
 
-    pub fn can_continue(&self, source_cell: &CellId, copy_epoch: Epoch, requires_signatures: bool) -> bool {
-        (&self.source_cell, self.copy_epoch) == (source_cell, copy_epoch)
-            && self.digest_key.is_some() == requires_signatures
-            && !self.has_stale_sync_point
+    pub fn can_continue(&self, source_cell: &CellId, copy_epoch: Epoch) -> bool {
+        (&self.source_cell, self.copy_epoch) == (source_cell, copy_epoch) && !self.has_stale_sync_point
     }
 
     /// Cancel-safe.
@@ -76,23 +69,23 @@ impl UpdateJob {
     ) -> Result<Option<SyncPoint>, TransferFailure> {
         let report = match report {
             // A permanent failure causes a rebuild, so only the cells can declare one.
-            Err(TransferFailure::Permanent(reason)) if self.digest_key.is_some() => {
+            Err(TransferFailure::Permanent(reason)) => {
                 standby::check_can_update(source, copy_client).await?;
                 return Err(TransferFailure::Transient(reason));
             }
             report => report?,
         };
 
-        let signed_limit = match (&report, &self.digest_key) {
-            (StandbyReport::Digests { digests, .. }, Some(key)) => {
-                let statement = digests.authenticate(key).ok_or_else(|| {
+        let signed_limit = match &report {
+            StandbyReport::Digests { digests, .. } => {
+                let statement = digests.authenticate(&self.digest_key).ok_or_else(|| {
                     TransferFailure::Transient(
                         "the cells have not signed the checksums that the worker reported".into(),
                     )
                 })?;
                 Some(SyncPoint { feed_position: statement.next_feed_entry, at: statement.read_at })
             }
-            _ => None,
+            StandbyReport::Running | StandbyReport::Stalled(_) => None,
         };
 
         let sync_point = report_to_sync_point(report, self.created_at, clock)?;

@@ -83,7 +83,7 @@ pub struct ReportTlsCertificates {
     #[serde(default)]
     #[serde(rename = "s3")]
     pub s3_address: Option<SocketAddr>,
-    /// False for an older build, which depends on vouchers that are encrypted with the machine token.
+    /// Always true. Only a control plane of release 0.1.0 reads it, so release 0.3.0 deletes it.
     #[serde(default)]
     pub supports_signed_vouchers: bool,
     /// From a control plane node: the address of a process that has recently needed the machine token.
