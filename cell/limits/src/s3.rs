@@ -138,10 +138,6 @@ pub const EARLY_CHECK_BYTES_MIN: u64 = 1 << 20;
 /// Size of an XML document in a request: 10,000 parts with their checksums, or 1,000 keys of 1,024 bytes with every
 /// byte escaped.
 pub const DOCUMENT_BYTES_MAX: usize = 8 << 20;
-/// Elements of an XML document. This is more than 10,000 parts with number, ETag and checksum need.
-pub const DOCUMENT_ELEMENTS_MAX: usize = 64 << 10;
-/// Nesting depth of an XML document.
-pub const DOCUMENT_DEPTH_MAX: usize = 16;
 /// How long a client may take to send a document, which is held in memory meanwhile.
 pub const DOCUMENT_TIMEOUT: Duration = Duration::from_secs(20);
 /// Bytes of one line of `aws-chunked` framing: a size and a signature, or a trailer.

@@ -1,115 +1,17 @@
-//! Parses the XML of requests into a small tree, and writes the XML of responses.
+//! Turns errors in the XML of requests into S3 errors, and writes the XML of responses.
 
 use super::error::{Code, Error};
-use bulkhead_cell_limits::{DOCUMENT_DEPTH_MAX, DOCUMENT_ELEMENTS_MAX};
-use quick_xml::{Reader, escape::resolve_predefined_entity, events::Event};
+use bulkhead_s3::xml::XmlError;
 use std::fmt::Write as _;
+
+pub use bulkhead_s3::xml::{Element, is_xml_char};
 
 const NAMESPACE: &str = "http://s3.amazonaws.com/doc/2006-03-01/";
 
-/// An element of a request's document.
-#[derive(Debug, Default, PartialEq, Eq)]
-pub struct Element {
-    /// The element's name without its namespace prefix.
-    pub name: String,
-    /// The element's own text, excluding that of its children.
-    pub text: String,
-    pub children: Vec<Element>,
-}
-
-impl Element {
-    /// Parses a document whose outermost element is `root`.
-    ///
-    /// # Errors
-    /// Fails with `MalformedXML` if the document is not valid. As in S3, that includes characters that XML does not
-    /// allow, because a stored value with such characters could not be read back.
-    pub fn parse(document: &[u8], root: &str) -> Result<Self, Error> {
-        let unexpected_document_error = || malformed_xml("not the expected document");
-        let text = std::str::from_utf8(document).map_err(|_| unexpected_document_error())?;
-        let mut forbidden_character = text.chars().find(|c| !is_xml_char(*c));
-        let element =
-            if forbidden_character.is_none() { Self::parse_tree(text, &mut forbidden_character) } else { None };
-        match forbidden_character {
-            Some(character) => Err(malformed_xml(&format!(
-                "it contains the character U+{:04X}, which XML 1.0 does not allow. A key with this character can be \
-                 specified only in a URL",
-                u32::from(character)
-            ))),
-            None => element.filter(|element| element.name == root).ok_or_else(unexpected_document_error),
-        }
+impl From<XmlError> for Error {
+    fn from(error: XmlError) -> Self {
+        malformed_xml(&error.to_string())
     }
-
-    /// Returns `None` if the document is malformed. If it refers to a character that XML does not allow, that character
-    /// is stored in `forbidden_character`.
-    fn parse_tree(document: &str, forbidden_character: &mut Option<char>) -> Option<Self> {
-        let mut reader = Reader::from_str(document);
-        let mut open_elements = vec![Self::default()];
-        let mut element_count = 0;
-        loop {
-            let event = reader.read_event().ok()?;
-            if let Event::Start(tag) | Event::Empty(tag) = &event {
-                element_count += 1;
-                if element_count > DOCUMENT_ELEMENTS_MAX || open_elements.len() > DOCUMENT_DEPTH_MAX {
-                    return None;
-                }
-                open_elements.push(Self { name: tag.local_name().as_ref().to_owned(), ..Self::default() });
-            }
-
-            let text = &mut open_elements.last_mut()?.text;
-            match event {
-                Event::Text(part) => text.push_str(&part.xml10_content()),
-                Event::CData(part) => text.push_str(&part.xml10_content()),
-                Event::GeneralRef(entity) => match entity.resolve_char_ref().ok()? {
-                    Some(character) if !is_xml_char(character) => {
-                        *forbidden_character = Some(character);
-                        return None;
-                    }
-                    Some(character) => text.push(character),
-                    None => text.push_str(resolve_predefined_entity(&entity)?),
-                },
-                Event::End(_) | Event::Empty(_) => {
-                    let closed_element = open_elements.pop()?;
-                    open_elements.last_mut()?.children.push(closed_element);
-                }
-                // In a well-formed document, only the placeholder element that wraps the root is still open here.
-                Event::Eof => return open_elements.pop().filter(|_| open_elements.is_empty())?.children.pop(),
-                Event::Start(_) | Event::Comment(_) | Event::Decl(_) | Event::PI(_) | Event::DocType(_) => {}
-            }
-        }
-    }
-
-    /// Returns the text of the child with this name.
-    ///
-    /// # Errors
-    /// Fails with `MalformedXML` if there is more than one such child.
-    pub fn child_text(&self, name: &str) -> Result<Option<&str>, Error> {
-        let mut matches = self.children_named(name);
-        match (matches.next(), matches.next()) {
-            (element, None) => Ok(element.map(|child| child.text.as_str())),
-            (_, Some(_)) => Err(malformed_xml(&format!("{name} is repeated"))),
-        }
-    }
-
-    /// All children of this name.
-    pub fn children_named(&self, name: &str) -> impl Iterator<Item = &Self> {
-        self.children.iter().filter(move |child| child.name == name)
-    }
-
-    /// # Errors
-    /// Fails with `MalformedXML` if a child's name is not in `names`, because that child would otherwise be ignored.
-    pub fn reject_unknown_children(&self, names: &[&str]) -> Result<(), Error> {
-        match self.children.iter().find(|child| !names.contains(&child.name.as_str())) {
-            None => Ok(()),
-            Some(unknown_child) => {
-                Err(malformed_xml(&format!("{} must not contain the element {}", self.name, unknown_child.name)))
-            }
-        }
-    }
-}
-
-/// Whether XML 1.0 allows this character, either literally or as a character reference.
-pub fn is_xml_char(character: char) -> bool {
-    !matches!(character, '\0'..='\u{8}' | '\u{b}' | '\u{c}' | '\u{e}'..='\u{1f}' | '\u{fffe}' | '\u{ffff}')
 }
 
 /// S3's error for a malformed document, with the reason.
@@ -215,6 +117,7 @@ impl XmlWriter {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use bulkhead_s3::xml::REQUEST_ELEMENTS_MAX;
 
     #[test]
     fn entities_and_cdata_are_decoded() {
@@ -232,12 +135,12 @@ mod tests {
     #[test]
     fn invalid_documents_are_malformed() {
         let too_deep = format!("{}{}", "<Delete>".repeat(100), "</Delete>".repeat(100));
-        let too_wide = format!("<Delete>{}</Delete>", "<a/>".repeat(DOCUMENT_ELEMENTS_MAX));
+        let too_wide = format!("<Delete>{}</Delete>", "<a/>".repeat(REQUEST_ELEMENTS_MAX));
         for text in
             ["", "text", "<Delete>", "<Delete></Other>", "<Other/>", "<Delete>&x;</Delete>", &too_deep, &too_wide]
         {
             let error = Element::parse(text.as_bytes(), "Delete").expect_err("the document is invalid");
-            assert_eq!(error.code, Code::MalformedXML, "{}", &text[..text.len().min(40)]);
+            assert_eq!(Error::from(error).code, Code::MalformedXML, "{}", &text[..text.len().min(40)]);
         }
 
         let repeated = Element::parse(b"<Delete><Key>a</Key><Key>b</Key></Delete>", "Delete").expect("well formed");
@@ -251,6 +154,7 @@ mod tests {
         {
             let error = Element::parse(format!("<Delete>{text}</Delete>").as_bytes(), "Delete")
                 .expect_err("the document has a forbidden character");
+            let error = Error::from(error);
             assert!(
                 error.code == Code::MalformedXML && error.message.contains(code_point),
                 "{text:?}: {}",

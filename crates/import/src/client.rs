@@ -2,6 +2,7 @@
 
 use crate::{Error, Result, limits, retries::Retries};
 use base64::{Engine as _, engine::general_purpose::STANDARD as BASE64};
+use bulkhead_s3::xml::Element;
 use bulkhead_s3_client::{Request, Signer, responses};
 use bulkhead_service::{
     Env,
@@ -232,6 +233,12 @@ impl Call<'_> {
     pub fn describe(&self) -> String {
         let subresource: String = self.request.valueless_parameters().take(1).map(|name| format!("?{name}")).collect();
         format!("{} {}{subresource} at the {}", self.request.method(), self.request.path(), self.client.side)
+    }
+
+    /// Parses a response to this call, whose outermost element must be `root`.
+    pub(crate) fn parse_tree(&self, response: &Response<Bytes>, root: &str) -> Result<Element> {
+        let element = Element::parse_response(response.body()).filter(|element| element.name == root);
+        element.ok_or_else(|| self.invalid_response(format!("expected a {root} document")))
     }
 
     pub fn invalid_response(&self, reason: impl Into<String>) -> Error {

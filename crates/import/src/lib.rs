@@ -25,7 +25,6 @@ mod retries;
 pub mod selection;
 pub mod settings;
 mod xl_meta;
-mod xml;
 mod zip;
 
 pub use bulkhead_policy::minio::Dialect;

@@ -20,8 +20,6 @@ pub const PARALLEL_MAX: usize = 128;
 
 /// The size of one file in MinIO's export of identities.
 pub const EXPORT_FILE_BYTES_MAX: u64 = 32 << 20;
-/// The nesting of a document with settings or identities.
-pub const XML_DEPTH_MAX: usize = 16;
 /// The pages of one list in IAM.
 pub const IAM_PAGES_MAX: usize = 1_000;
 /// The pages of the list of subscriptions in SNS.

@@ -17,6 +17,7 @@ pub mod minio;
 pub mod query;
 mod table;
 pub mod vouched_request;
+pub mod xml;
 
 pub use actions::Action;
 pub use address::{BucketAndKey, InvalidBucketOrKey};

@@ -5,9 +5,10 @@ use super::{
     items::{is_recorded, policy_subject},
     state::{Identity, Kind, Marks, State},
 };
-use crate::{Destination, Error, Result, limits, xml::Element};
+use crate::{Destination, Error, Result, limits};
 use bulkhead_model::api::declarations::Merge;
 use bulkhead_policy::minio::DISABLED_POLICY_NAME;
+use bulkhead_s3::xml::Element;
 use percent_encoding::percent_decode_str;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -212,7 +213,7 @@ async fn delete_old_versions(destination: &Destination, arn: &str) -> Result<()>
 /// Returns the result element of an action.
 async fn call(destination: &Destination, action: &str, parameters: &[(&str, &str)]) -> Result<Element> {
     let call = destination.iam(action, parameters);
-    let response = Element::from_response(&call, &call.send().await?, &format!("{action}Response"))?;
+    let response = call.parse_tree(&call.send().await?, &format!("{action}Response"))?;
     response.child(&format!("{action}Result")).cloned().ok_or_else(|| call.invalid_response("it has no result"))
 }
 

@@ -19,7 +19,6 @@ use crate::{
     limits,
     minio_export::IamExport,
     operator::{Operator, Record},
-    xml::Element,
 };
 use bulkhead_model::api::declarations::{ItemUpdates, Merge, in_progress};
 use changes::Change;
@@ -208,7 +207,7 @@ impl<O: Operator> Identities<'_, O> {
 }
 
 async fn bucket_names(call: Call<'_>) -> Result<BTreeSet<String>> {
-    let listing = Element::from_response(&call, &call.send().await?, "ListAllMyBucketsResult")?;
-    let buckets = listing.all("Buckets").flat_map(|list| &list.children);
+    let listing = call.parse_tree(&call.send().await?, "ListAllMyBucketsResult")?;
+    let buckets = listing.children_named("Buckets").flat_map(|list| &list.children);
     Ok(buckets.map(|bucket| bucket.text_of("Name").to_owned()).collect())
 }

@@ -1,8 +1,9 @@
 //! Reads, writes and compares the documents of bucket settings.
 
-use crate::{Destination, Result, client::Call, xml::Element};
+use crate::{Destination, Result, client::Call};
 use bulkhead_model::headers::PAUSED_RULES;
 use bulkhead_policy::parse_date;
+use bulkhead_s3::xml::Element;
 use bytes::Bytes;
 use http::{Method, Response, StatusCode};
 
@@ -49,12 +50,12 @@ impl Setting {
         let Some(response) = send(&call, self.absent_code).await? else { return Ok(None) };
 
         // Quotas are an extension. A service that does not know the parameter lists the bucket.
-        if self.root == QUOTA.root && Element::from_response(&call, &response, "ListBucketResult").is_ok() {
+        if self.root == QUOTA.root && call.parse_tree(&response, "ListBucketResult").is_ok() {
             return Ok(None);
         }
 
         // Another Bulkhead has a digit for each lifecycle rule, which is 1 if the rule must not delete anything now.
-        let mut document = Element::from_response(&call, &response, self.root)?;
+        let mut document = call.parse_tree(&response, self.root)?;
         let paused_flags = response.headers().get(PAUSED_RULES).map_or(&[][..], |flags| flags.as_bytes());
         for (rule, _) in document.children.iter_mut().zip(paused_flags).filter(|(_, flag)| **flag == b'1') {
             rule.set("Status", "Paused");
@@ -125,7 +126,7 @@ mod tests {
             ("<R><Prefix> </Prefix></R>", "<R><Prefix/></R>", false),
             ("<RoutingRules><A>1</A><A>2</A></RoutingRules>", "<RoutingRules><A>2</A><A>1</A></RoutingRules>", false),
         ] {
-            let [a, b] = [a, b].map(|text| Element::parse(text.as_bytes()).expect(text));
+            let [a, b] = [a, b].map(|text| Element::parse_response(text.as_bytes()).expect(text));
             assert_eq!(is_same(Some(&a), Some(&b)), expected, "{a} {b}");
         }
     }

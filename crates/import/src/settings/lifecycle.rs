@@ -1,12 +1,13 @@
 //! Converts lifecycle rules into ones that Bulkhead accepts. A converted rule never deletes more, or earlier.
 
 use super::document::LIFECYCLE;
-use crate::{limits::NEWER_NONCURRENT_VERSIONS_MAX, xml::Element};
+use crate::limits::NEWER_NONCURRENT_VERSIONS_MAX;
+use bulkhead_s3::xml::Element;
 
 /// Returns `None` if no rule is left. `skip` is told about everything that is lost.
 pub fn translate(document: &Element, skip: &dyn Fn(String)) -> Option<Element> {
     let mut rules = Vec::new();
-    for (rule, number) in document.all("Rule").zip(1..) {
+    for (rule, number) in document.children_named("Rule").zip(1..) {
         let id = Some(rule.text_of("ID")).filter(|id| !id.is_empty()).map_or(format!("rule-{number}"), str::to_owned);
         rules.extend(translate_rule(rule, &id, &|text| skip(format!("in its lifecycle rule {id:?}, {text}"))));
     }
@@ -43,8 +44,8 @@ fn translate_rule(rule: &Element, id: &str, skip: &dyn Fn(&str)) -> Option<Eleme
 
 /// Returns the conditions of a rule's filter, or `None` if one is unknown. Without it, the rule would match more.
 fn conditions(rule: &Element) -> Option<Vec<Element>> {
-    let mut conditions: Vec<_> = rule.all("Prefix").cloned().collect();
-    for condition in rule.all("Filter").flat_map(|filter| &filter.children) {
+    let mut conditions: Vec<_> = rule.children_named("Prefix").cloned().collect();
+    for condition in rule.children_named("Filter").flat_map(|filter| &filter.children) {
         conditions.extend(if condition.name == "And" { condition.children.clone() } else { vec![condition.clone()] });
     }
     conditions.retain(|condition| condition.name != "Prefix" || !condition.text.is_empty());
@@ -121,7 +122,7 @@ mod tests {
             (noncurrent(&format!("{}<NoncurrentDays>1</NoncurrentDays>", keep(101))), None),
             (noncurrent(&keep(5)), Some(noncurrent(&format!("{}<NoncurrentDays>1</NoncurrentDays>", keep(5))))),
         ] {
-            let rule = Element::parse(format!("<Rule>{content}</Rule>").as_bytes()).expect("XML");
+            let rule = Element::parse_response(format!("<Rule>{content}</Rule>").as_bytes()).expect("XML");
             let skipped = Cell::new(0);
             let translated = translate_rule(&rule, "id", &|_| skipped.set(skipped.get() + 1));
 

@@ -6,7 +6,8 @@ mod policy;
 mod receivers;
 mod translate;
 
-use crate::{Destination, Dialect, Error, Findings, Mode, Result, Source, minio_export, xml::Element};
+use crate::{Destination, Dialect, Error, Findings, Mode, Result, Source, minio_export};
+use bulkhead_s3::xml::Element;
 use document::{
     ACL, CORS, ENCRYPTION, LIFECYCLE, LOGGING, NOTIFICATIONS, OBJECT_LOCK, OWNERSHIP, PUBLIC_ACCESS_BLOCK, QUOTA,
     REPLICATION, Setting, TAGS, VERSIONING, WEBSITE, is_same,

@@ -1,8 +1,8 @@
 //! Finds the event rules of the source whose events would reach nobody after the cutover.
 
 use super::{Settings, document::NOTIFICATIONS};
-use crate::{Destination, Error, Result, limits, xml::Element};
-use bulkhead_s3::minio::notification_target_name;
+use crate::{Destination, Error, Result, limits};
+use bulkhead_s3::{minio::notification_target_name, xml::Element};
 use http::{Method, StatusCode};
 use std::collections::BTreeSet;
 
@@ -74,12 +74,12 @@ async fn topics_with_receiver(destination: &Destination) -> Result<BTreeSet<Stri
     for _ in 0..limits::SUBSCRIPTION_PAGES_MAX {
         let parameters = Vec::from_iter(token.as_deref().map(|token| ("NextToken", token)));
         let call = destination.sns("ListSubscriptions", &parameters);
-        let response = Element::from_response(&call, &call.send().await?, "ListSubscriptionsResponse")?;
+        let response = call.parse_tree(&call.send().await?, "ListSubscriptionsResponse")?;
         let page =
             response.child("ListSubscriptionsResult").ok_or_else(|| call.invalid_response("it has no result"))?;
 
         // A subscription has no ARN until it is confirmed.
-        let subscriptions = page.all("Subscriptions").flat_map(|list| &list.children);
+        let subscriptions = page.children_named("Subscriptions").flat_map(|list| &list.children);
         let confirmed = subscriptions.filter(|member| member.text_of("SubscriptionArn").starts_with("arn:"));
         topics.extend(confirmed.map(|member| last_field(member.text_of("TopicArn")).to_owned()));
 

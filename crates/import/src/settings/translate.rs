@@ -4,7 +4,7 @@ use super::{
     Pass,
     document::{ACL, CORS, ENCRYPTION, PUBLIC_ACCESS_BLOCK, Setting, VERSIONING},
 };
-use crate::xml::Element;
+use bulkhead_s3::xml::Element;
 use std::collections::BTreeSet;
 
 impl Pass<'_> {
@@ -72,7 +72,7 @@ impl Pass<'_> {
 
 pub fn grants_others_access(document: &Element) -> bool {
     let owner = document.child("Owner").map_or("", |owner| owner.text_of("ID"));
-    let grants = document.all("AccessControlList").flat_map(|list| &list.children);
+    let grants = document.children_named("AccessControlList").flat_map(|list| &list.children);
     let is_other =
         |grantee: &Element| !grantee.text_of("URI").is_empty() || (!owner.is_empty() && grantee.text_of("ID") != owner);
     grants.filter_map(|grant| grant.child("Grantee")).any(is_other)
