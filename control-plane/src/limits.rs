@@ -262,8 +262,6 @@ pub const CELL_CALL_TIMEOUT: Duration = Duration::from_secs(4);
 /// How often a cell's public key is fetched again. Apart from rotations, which reset the cache, the key changes only
 /// if the cell loses that part of its index.
 pub const PUBLIC_KEY_CACHE_TTL: Duration = Duration::from_secs(600);
-/// How long the control plane remembers that a cell's build does not support tickets before it queries the cell again.
-pub const TICKETS_UNSUPPORTED_CACHE_TTL: Duration = Duration::from_secs(1);
 /// How long the CLI waits for a response. Longer than the server's own deadline.
 pub const CLI_REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 const _: () = assert!(CLI_REQUEST_TIMEOUT.as_secs() > API_REQUEST_TIMEOUT.as_secs());

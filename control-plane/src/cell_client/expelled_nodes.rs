@@ -48,8 +48,7 @@ impl CellAdminClient {
         node: NodeId,
         target_access: &TransferAccess,
     ) -> Result<Vec<CellClient>, TransferFailure> {
-        let target_key =
-            self.public_key(&target_access.cell).await?.ok_or_else(|| not_upgraded_error(&target_access.cell))?;
+        let target_key = self.public_key(&target_access.cell).await?;
         let source = self.expelled_node_client(cell, node, target_access.account).await.map_err(transient_failure)?;
         let target = self.transfer_client_for_peer(&target_access.cell, target_access.account, None).await?;
         Ok(vec![
@@ -67,9 +66,7 @@ impl CellAdminClient {
         expires_at: Timestamp,
     ) -> Result<Ticket, TransferFailure> {
         let peer_key = self.expelled_node_public_key(cell, node).await?;
-        self.issue_ticket_with_node_key(target_access, Some(peer_key), expires_at)
-            .await?
-            .ok_or_else(|| not_upgraded_error(&target_access.cell))
+        self.issue_ticket_with_node_key(target_access, Some(peer_key), expires_at).await
     }
 
     pub fn admin_address_of(&self, cell: &CellId, node: NodeId) -> Result<SocketAddr, CellError> {
@@ -83,10 +80,6 @@ impl CellAdminClient {
         let address = self.admin_address_of(cell, node).map_err(transient_failure)?;
         self.call_node(cell, address, Method::GET, EXPELLED_KEY_PATH, None::<&()>).await.map_err(transient_failure)
     }
-}
-
-fn not_upgraded_error(cell: &CellId) -> TransferFailure {
-    TransferFailure::Transient(format!("cell {cell} cannot receive the writes until all of its nodes are upgraded"))
 }
 
 fn transient_failure(error: CellError) -> TransferFailure {

@@ -56,12 +56,6 @@ impl CellAdminClient {
         }
     }
 
-    /// Whether the cell's index format supports message queues.
-    pub async fn supports_queues(&self, cell_id: &CellId) -> Result<bool, CellError> {
-        const QUEUES_INDEX_FORMAT_MIN: u8 = 14;
-        Ok(self.index_format(cell_id, &self.nodes_in_call_order(cell_id)?).await? >= Some(QUEUES_INDEX_FORMAT_MIN))
-    }
-
     /// Returns the accounts that store the most data in a cell. All nodes are called concurrently, so that a cell that
     /// is down is detected quickly.
     pub async fn largest_accounts(&self, cell_id: &CellId) -> Result<Vec<LargeAccount>, CellError> {

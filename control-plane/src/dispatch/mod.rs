@@ -151,8 +151,8 @@ pub enum JobUpdate<R> {
 }
 
 impl<T: Task> Job<T> {
-    /// Runs the job only on the built-in worker, in the leader's process. Required if the task contains an encryption
-    /// key that could not be encrypted for transport because the key's cell runs an older build.
+    /// Runs the job only on the built-in worker, in the leader's process. Used for results that the control plane
+    /// must not take on trust from a worker.
     #[must_use]
     pub fn require_built_in_worker(mut self) -> Self {
         Arc::make_mut(&mut self.runner).is_built_in_only = true;

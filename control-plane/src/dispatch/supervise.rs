@@ -12,12 +12,10 @@ use crate::{
     limits::workers::TICKET_RETRY_PAUSE,
 };
 use bulkhead_model::{AccountId, CellId, NodeId, error_text::TransferErrorCode};
-use bulkhead_transfer::terms::JobTerms;
 use bulkhead_transfer::{CellClient, Throttle, call::TransferFailure, response::FailureWithCode, ticket::TicketGrant};
 use bulkhead_worker::{
     execute::{JobStateReporter, TaskKind},
     limits::workers::{TICKET_LIFETIME, TICKET_RENEWAL_INTERVAL},
-    messages::SIGNED_JOB_SUFFIX,
     messages::{CellAccess, JobOrder, JobState},
     task::TaskError,
 };
@@ -39,9 +37,6 @@ pub(super) struct JobRunner {
 enum JobLocation {
     Worker(Arc<WorkerConnection>),
     BuiltIn,
-    /// The job has no tickets, because a cell's build does not support them or because the job requires the built-in
-    /// worker. Only the leader's built-in worker can run it.
-    BuiltInWithoutTickets,
     /// This control plane node has just become leader, and a suitable worker has not connected to it yet.
     AwaitingWorker,
 }
@@ -66,9 +61,10 @@ impl JobRunner {
         loop {
             let topology = self.topology()?;
             let key_revisions = self.key_revisions()?;
-            let (location, cell_accesses) = match self.issue_tickets(&topology).await? {
-                Some(cell_accesses) => (self.choose_location(&topology, &watches, &declined)?, cell_accesses),
-                None => (JobLocation::BuiltInWithoutTickets, Vec::new()),
+            let (cell_accesses, location) = if self.is_built_in_only {
+                (Vec::new(), JobLocation::BuiltIn)
+            } else {
+                (self.issue_tickets(&topology).await?, self.choose_location(&topology, &watches, &declined)?)
             };
 
             let result = tokio::select! {
@@ -149,25 +145,19 @@ impl JobRunner {
         Ok(JobTopology { account: self.account, allowed_regions, cells })
     }
 
-    /// Issues a ticket for each cell of the job. Returns `None` if a cell's build does not support tickets, or the job
-    /// must run on the built-in worker.
-    async fn issue_tickets(&self, topology: &JobTopology) -> Result<Option<Vec<CellAccess>>, TransferFailure> {
-        if self.is_built_in_only {
-            return Ok(None);
-        }
-
+    /// Issues a ticket for each cell of the job.
+    async fn issue_tickets(&self, topology: &JobTopology) -> Result<Vec<CellAccess>, TransferFailure> {
         let expires = self.dispatcher.env.clock.wall_time().plus(TICKET_LIFETIME);
         let mut cell_accesses = Vec::new();
         for (access, (_, nodes)) in self.accesses.iter().zip(&topology.cells) {
             let cell_admin = &self.dispatcher.cell_admin;
             let ticket = match self.expelled_source() {
                 Some((cell, node, target_access)) if target_access == access => {
-                    Some(cell_admin.ticket_to_receive_expelled_writes(cell, node, target_access, expires).await?)
+                    cell_admin.ticket_to_receive_expelled_writes(cell, node, target_access, expires).await?
                 }
                 Some(_) | None => cell_admin.issue_ticket(access, expires).await.map_err(transient_failure)?,
             };
 
-            let Some(ticket) = ticket else { return Ok(None) };
             cell_accesses.push(CellAccess {
                 cell: access.cell.clone(),
                 account: access.account,
@@ -176,7 +166,7 @@ impl JobRunner {
             });
         }
 
-        Ok(Some(cell_accesses))
+        Ok(cell_accesses)
     }
 
     fn choose_location(
@@ -231,12 +221,9 @@ impl JobRunner {
         watches: &mut ChangeWatches,
         declined: &DeclinedWorkers,
     ) -> Result<(), FailureWithCode> {
-        let is_pinned = !self.kind.runs_without_leader;
+        let is_pinned = self.is_built_in_only || !self.kind.runs_without_leader;
         while self.topology()? == *topology {
             let should_keep_location = match location {
-                JobLocation::BuiltInWithoutTickets => {
-                    is_pinned || !matches!(self.issue_tickets(topology).await, Ok(Some(_)))
-                }
                 JobLocation::Worker(assigned) if is_pinned => {
                     self.dispatcher.connections.get(&assigned.name).is_some_and(|current| current.id == assigned.id)
                 }
@@ -259,7 +246,6 @@ impl JobRunner {
                 biased;
                 () = watches.directory.changed() => {}
                 changed = watches.workers.changed() => changed.map_err(transient_failure)?,
-                () = sleep(TICKET_RETRY_PAUSE), if matches!(location, JobLocation::BuiltInWithoutTickets) => {}
             }
         }
 
@@ -279,14 +265,11 @@ impl JobRunner {
             JobLocation::Worker(worker) => {
                 self.increment_job_metric("process");
                 let job_id = env.rng.u64();
-                let is_signed =
-                    self.accesses.iter().flat_map(|access| &access.terms).any(JobTerms::need_support_from_worker);
-                let kind = format!("{}{}", self.kind.name, if is_signed { SIGNED_JOB_SUFFIX } else { "" });
                 let _assignment = worker.assign(job_id, sender);
                 let sent_at = Some(env.clock.wall_time());
                 worker.send(JobOrder::Start {
                     job: job_id,
-                    kind,
+                    kind: self.kind.name.to_owned(),
                     task,
                     cells: cell_accesses,
                     bytes_per_second: *bytes_per_second,
@@ -299,9 +282,9 @@ impl JobRunner {
                     never = self.renew_tickets(topology, worker, job_id) => match never {},
                 }
             }
-            JobLocation::BuiltIn | JobLocation::BuiltInWithoutTickets => {
+            JobLocation::BuiltIn => {
                 self.increment_job_metric("built-in");
-                let cell_clients = self.built_in_cell_clients(location).await?;
+                let cell_clients = self.built_in_cell_clients().await?;
                 let reporter: JobStateReporter = Arc::new(move |state| drop(sender.send_replace(Some(state))));
                 let throttle = Throttle::new(env.clock.clone(), *bytes_per_second, in_flight_window);
                 let _task_guard = self.kind.spawn(task, cell_clients, throttle, env, reporter);
@@ -310,18 +293,14 @@ impl JobRunner {
         }
     }
 
-    async fn built_in_cell_clients(&self, location: &JobLocation) -> Result<Vec<CellClient>, TransferFailure> {
+    async fn built_in_cell_clients(&self) -> Result<Vec<CellClient>, TransferFailure> {
         if let Some((cell, node, target_access)) = self.expelled_source() {
             return self.dispatcher.cell_admin.clients_for_expelled_transfer(cell, node, target_access).await;
         }
 
         let mut cell_clients = Vec::new();
         for access @ TransferAccess { cell, account, peer_cell: peer, .. } in &self.accesses {
-            // Decide once, from `location`, whether the secrets that one cell sends are encrypted with the public key
-            // of the other (its peer). A cell may finish its upgrade during this loop, and the clients of both cells
-            // must use the same key.
-            let peer = peer.as_ref().filter(|_| matches!(location, JobLocation::BuiltIn));
-            let cell_client = self.dispatcher.cell_admin.transfer_client_for_peer(cell, *account, peer).await;
+            let cell_client = self.dispatcher.cell_admin.transfer_client_for_peer(cell, *account, peer.as_ref()).await;
             cell_clients
                 .push(self.dispatcher.cell_admin.with_terms(cell_client.map_err(transient_failure)?, access).await?);
         }
@@ -364,8 +343,7 @@ impl JobRunner {
         let mut pause = TICKET_RENEWAL_INTERVAL;
         loop {
             sleep(pause).await;
-            let unsupported = || transient_failure("a cell no longer supports tickets");
-            pause = match self.issue_tickets(topology).await.and_then(|cells| cells.ok_or_else(unsupported)) {
+            pause = match self.issue_tickets(topology).await {
                 Ok(cells) => {
                     worker.send(JobOrder::Renew { job: job_id, cells });
                     TICKET_RENEWAL_INTERVAL

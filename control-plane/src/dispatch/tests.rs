@@ -17,10 +17,7 @@ use bulkhead_service::{
     http::{ListenerOptions, serve},
     telemetry::Metrics,
 };
-use bulkhead_transfer::{
-    call::TransferFailure,
-    ticket::{PublicKey, TicketGrant},
-};
+use bulkhead_transfer::{call::TransferFailure, ticket::TicketGrant};
 use bulkhead_worker::{
     Config, Worker,
     backups::task::WriteBackup,
@@ -80,7 +77,6 @@ impl TestFleet {
     async fn start() -> Self {
         let fixture = ControlPlaneFixture::start().await;
         fixture.add_cell("c2", "eu", 100).await;
-        fixture.fake_cell.lock().public_key = Some(PublicKey([1; 32]));
 
         let worker_token_file = fixture.temp_dir.path().join("worker.token");
         std::fs::write(&worker_token_file, WORKER_TOKEN).expect("writable");

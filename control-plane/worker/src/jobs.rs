@@ -99,10 +99,7 @@ impl RunningJobs {
 
     /// Returns the kind of task with this name, or the reason for declining the job.
     fn check_can_run_task_kind(&self, name: &str, sent_at: Option<Timestamp>) -> Result<TaskKind, String> {
-        let kind = self
-            .kinds
-            .iter()
-            .find(|kind| kind.name == name.strip_suffix(crate::messages::SIGNED_JOB_SUFFIX).unwrap_or(name));
+        let kind = self.kinds.iter().find(|kind| kind.name == crate::upgrade::task_kind_name(name));
         let kind = kind.ok_or_else(|| format!("the worker's build does not support {name} jobs"))?;
         if kind.stores_timestamps
             && sent_at.is_some_and(|sent_at| self.env.clock.wall_time() > sent_at.plus(CLOCK_AHEAD_MAX))

@@ -18,6 +18,7 @@ pub mod replication;
 pub mod standbys;
 pub mod task;
 mod task_kinds;
+mod upgrade;
 
 pub use config::Config;
 

@@ -11,9 +11,6 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::net::SocketAddr;
 
-/// Follows the kind of a job that involves signatures or receipts, so that workers of older builds decline it.
-pub const SIGNED_JOB_SUFFIX: &str = " with signatures";
-
 /// Receives a [`WorkerPoll`] by `POST`, and returns [`WorkerOrders`].
 pub const POLL_PATH: &str = "/v1/workers/{name}/poll";
 /// Receives [`JobReports`] by `POST`.

@@ -3,7 +3,7 @@
 use super::plan::{self, Destinations, ReplicationSource};
 use crate::cell_client::tickets::TransferAccess;
 use axum::{Router, routing::post};
-use bulkhead_model::{AccountId, CellId, Epoch, error_text::TransferErrorCode};
+use bulkhead_model::{AccountId, CellId, Epoch};
 use bulkhead_service::{
     Env,
     client::Client,
@@ -12,9 +12,8 @@ use bulkhead_service::{
 use bulkhead_transfer::{
     AccountPresence, CellClient, InFlightWindow, Throttle,
     call::{self, AccountStatus, Call, ImportReceipt, TransferFailure},
-    replication::{self, QueuedVersion, ReplicationOutcome, ReplicationQueue, VersionReplicationOutcome},
+    replication::{QueuedVersion, ReplicationOutcome, ReplicationQueue, VersionReplicationOutcome, WithReceipt},
     response::{self, FailureWithCode},
-    ticket::PublicKey,
 };
 use bulkhead_worker::{
     replication::task::ReplicationReport,
@@ -40,8 +39,7 @@ fn encode_ok(response: impl serde::Serialize) -> Bytes {
     call::encode(&Ok::<_, TransferFailure>(response))
 }
 
-/// Responds like a cell that cannot list its replication rules. The content of each fake replica is the name of the
-/// cell for which it is encrypted.
+/// Responds like a cell. The content of each fake replica is the name of the cell for which it is encrypted.
 fn respond(
     access: &TransferAccess,
     call: Call,
@@ -60,7 +58,7 @@ fn respond(
     } else if call == (Call::StoreReplica { replica: access.cell.to_string().into() }) {
         let presence = AccountPresence::Serving { epoch: Epoch(1) };
         let position = Bytes::new();
-        encode_ok(ImportReceipt::Imported(AccountStatus {
+        let response = ImportReceipt::Imported(AccountStatus {
             presence,
             import_step: 0,
             position,
@@ -70,7 +68,8 @@ fn respond(
             objects: 0,
             bytes: 0,
             is_busy: false,
-        }))
+        });
+        encode_ok(WithReceipt { response, receipt: None })
     } else if let Call::RecordReplicationOutcomes { versions, .. } = call {
         outcome_sender.try_send(versions).expect("the channel has capacity");
         encode_ok(())
@@ -144,55 +143,6 @@ async fn replicas_are_encrypted_per_cell_and_only_rejection_fails_a_version() {
         (last_report.completed, last_report.failed, last_report.postponed, last_report.unrouted_buckets),
         (2, 1, 3, ["unknown".to_owned()].into())
     );
-}
-
-#[tokio::test]
-async fn old_cell_lists_replicating_accounts_by_their_queues() {
-    let env = Env::for_tests(1);
-    let cell_client = start_fake_cell(
-        &env,
-        plan::sender_access(
-            ReplicationSource { cell: &cell("c1"), account: AccountId::PROBE, job_number: 0 },
-            &cell("c1"),
-        ),
-        mpsc::channel(1).0,
-    )
-    .await;
-
-    assert_eq!(replication::list_sources(&cell_client).await, Ok([(account(), [].into())].into()));
-    assert_eq!(cell_client.begin_replication().await, Ok(None));
-}
-
-#[tokio::test]
-async fn job_skips_ticket_revocation_only_if_cell_has_no_tickets() {
-    let respond_unknown_call: fn(&Call) -> Bytes = |_| response::encode::<()>(Err(FailureWithCode::unknown_call()));
-    let respond_malformed_call: fn(&Call) -> Bytes = |_| response::encode(response::decode_call(&[]));
-
-    for (respond_fn, public_key, expected) in [
-        (respond_unknown_call, None, Some(0)),
-        (respond_unknown_call, Some(PublicKey([1; 32])), None),
-        (respond_malformed_call, None, None),
-    ] {
-        let fixture = crate::testing::ControlPlaneFixture::start().await;
-        fixture.fake_cell.lock().transfer_handler = Some(respond_fn);
-        fixture.fake_cell.lock().public_key = public_key;
-
-        assert_eq!(super::controller::allocate_job_number(&fixture.cx, &cell("c1"), account()).await.ok(), expected);
-    }
-}
-
-#[test]
-fn revocation_is_recognised_in_reports_of_older_and_current_workers() {
-    let older_report_json = r#"{"run":1,"completed":0,"failed":0,"postponed":0,"unknown":[],
-        "trouble":"cell c1: the ticket was revoked because a newer job has begun"}"#;
-    let current_report_json =
-        r#"{"run":1,"completed":0,"failed":0,"postponed":0,"unknown":[],"trouble":"new wording","code":3}"#;
-
-    for json in [older_report_json, current_report_json] {
-        let report: ReplicationReport = serde_json::from_str(json).expect("a report");
-        assert_eq!(report.error_code(), Some(TransferErrorCode::TicketRevoked));
-    }
-    assert_eq!(ReplicationReport::default().error_code(), None);
 }
 
 #[test]

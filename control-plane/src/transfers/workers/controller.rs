@@ -2,7 +2,7 @@
 
 use crate::{
     context::{Context, controller::Controller},
-    directory::{DirectoryError, command::workers::WorkerCommand, format::V12, read, record::workers::WorkerRecord},
+    directory::{DirectoryError, command::workers::WorkerCommand, read, record::workers::WorkerRecord},
     limits::RECONCILE_INTERVAL,
 };
 use bulkhead_service::jobs::Job;
@@ -40,9 +40,6 @@ impl Job for WorkerTracker {
 
         let is_reconnect_grace_over =
             dispatcher.connections.disconnect_unresponsive(*self.leader_since.get_or_insert(now));
-        if directory.raft_replica().format_version() < V12 {
-            return Ok(RECONCILE_INTERVAL);
-        }
 
         let mut disconnected_workers = BTreeMap::from_iter(read::workers::all(&directory.local_view())?);
         let mut changed_workers = dispatcher.connections.all();

@@ -269,8 +269,7 @@ impl Task for RestoreObjects {
     }
 }
 
-/// Like [`RestoreObjects`], but also restores retention periods and legal holds. This is a separate kind of task, so
-/// that older workers decline it instead of ignoring the locks.
+/// Like [`RestoreObjects`], but also restores retention periods and legal holds.
 #[derive(Clone, Serialize, Deserialize)]
 pub struct RestoreLockedObjects(pub RestoreObjects);
 

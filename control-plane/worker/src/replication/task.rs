@@ -63,18 +63,12 @@ pub struct ReplicationReport {
     /// Why the last attempt to list the account's queues failed, or else why a queue is making no progress.
     #[serde(rename = "trouble")]
     pub last_error: Option<String>,
-    /// The error code of `last_error`. Older workers do not send it.
+    /// The error code of `last_error`, if listing the queues failed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub code: Option<TransferErrorCode>,
 }
 
 impl ReplicationReport {
-    /// Returns the error code of `last_error`, if there is one. For a report from an older worker, the code is derived
-    /// from the error's text.
-    pub fn error_code(&self) -> Option<TransferErrorCode> {
-        self.code.or_else(|| self.last_error.as_deref().map(TransferErrorCode::from_text))
-    }
-
     /// Returns the number of attempts made since the `earlier` report, by result.
     pub fn attempts_since(&self, earlier: &Self) -> [(&'static str, u64); 3] {
         let delta = |current: u64, previous| {
@@ -187,12 +181,10 @@ impl Replicator {
                 }
                 Some(listing) = listings.next() => {
                     self.report_listing(&listing, std::mem::take(&mut is_first_listing));
-                    let Ok(mut listing): Result<Vec<ReplicationQueue>, FailureWithCode> = listing else {
+                    let Ok(listing): Result<Vec<ReplicationQueue>, FailureWithCode> = listing else {
                         waiting_passes.clear();
                         continue;
                     };
-                    // A cell that runs an older build lists the queues of all accounts.
-                    listing.retain(|queue| queue.account == self.account_cell_client().account);
                     waiting_passes.retain(|queue, _| listing.contains(queue));
                     for queue in listing.into_iter().filter(|queue| !active_queues.contains(queue)) {
                         waiting_passes.entry(queue).or_insert_with(|| QueuePass::new(now, QUEUE_PAUSE_INITIAL));
@@ -212,11 +204,12 @@ impl Replicator {
             Ok(queues) => self.stalls.lock().first_failure_among(queues),
             Err(failure) => Some(failure.to_string()),
         };
+        let code = listing.as_ref().err().map(|failure| failure.code);
 
         let mut report = self.report.lock();
-        if is_first_listing || report.last_error != last_error {
+        if is_first_listing || report.last_error != last_error || report.code != code {
             report.last_error = last_error;
-            report.code = listing.as_ref().err().map(|failure| failure.code);
+            report.code = code;
             (self.task_context.report_progress)(report.clone());
         }
     }

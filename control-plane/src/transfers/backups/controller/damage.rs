@@ -16,7 +16,7 @@ use crate::{
     transfers::moves::plan::jobs::create_job_between_cells,
 };
 use bulkhead_api::BackupTarget;
-use bulkhead_model::{AccountId, CellId, error_text::TransferErrorCode};
+use bulkhead_model::{AccountId, CellId};
 use bulkhead_raft_store::{StateReader, StoreError};
 use bulkhead_service::jobs::Job;
 use bulkhead_transfer::{
@@ -294,19 +294,7 @@ impl Repair<'_> {
         self.search(Some(source), None, None, Searcher::AnyWorker).await?;
         for chunk in &self.lost_chunks {
             let Some(name) = chunk.portable_name.clone() else { continue };
-            let is_intact = match source.call_with_error_code::<bool>(&Call::Damage(DamageCall::HasChunk(name))).await {
-                // A cell with an old build supports neither this call nor worker tickets. In that case the search ran
-                // on the leader's built-in worker, so its result can be trusted.
-                Err(failure)
-                    if failure.code == TransferErrorCode::UnknownCall
-                        && !self.cx.cell_admin.accepts_tickets(&source.cell).await? =>
-                {
-                    false
-                }
-                result => result.map_err(|error| to_unavailable_error(error.failure))?,
-            };
-
-            if is_intact {
+            if source.call::<bool>(&Call::Damage(DamageCall::HasChunk(name))).await.map_err(to_unavailable_error)? {
                 let reason = format!("cell {} has an intact chunk that the transfer worker did not copy", source.cell);
                 return Err(BackupError::Unavailable(reason));
             }
@@ -350,7 +338,6 @@ mod tests {
         call::{self, Chunk, TransferFailure},
         damage::PortableChunkName,
         response::FailureWithCode,
-        ticket::PublicKey,
     };
     use bytes::Bytes;
 
@@ -366,15 +353,9 @@ mod tests {
 
     #[tokio::test]
     async fn only_the_cell_can_confirm_that_a_chunk_is_missing() {
-        check_missing_chunk_confirmation(None).await;
-        check_missing_chunk_confirmation(Some(PublicKey([1; 32]))).await;
-    }
-
-    async fn check_missing_chunk_confirmation(public_key: Option<PublicKey>) {
         let fixture = ControlPlaneFixture::start().await;
         let account_id = AccountId::PROBE;
         let cell = "c1".parse().expect("a valid name");
-        fixture.fake_cell.lock().public_key = public_key;
 
         let cell_client =
             &fixture.cx.cell_admin.transfer_client(&cell, account_id).await.expect("known").expect("running");
@@ -406,9 +387,8 @@ mod tests {
         };
 
         assert!(!is_confirmed_missing(respond_truncated).await);
-        let is_old_cell = public_key.is_none();
         let respond_unknown_call = |call: &Call| respond(call, &Err(FailureWithCode::unknown_call().into()));
-        assert_eq!(is_confirmed_missing(respond_unknown_call).await, is_old_cell, "the call is unknown");
+        assert!(!is_confirmed_missing(respond_unknown_call).await, "the call is unknown");
         assert!(!is_confirmed_missing(|call| respond(call, &call::decode(&[]))).await, "the call is malformed");
     }
 }

@@ -32,9 +32,8 @@ pub(super) fn cell_access(cell_client: &CellClient, grant: TicketGrant, terms: O
     TransferAccess { cell: cell_client.cell.clone(), account: cell_client.account, grant, peer_cell: None, terms }
 }
 
-/// Creates a job whose task needs the key that encrypts the secrets in a backup chain. The cell normally seals
-/// (encrypts) that key, so that a transfer worker never sees it. If the cell cannot, the job runs only on the control
-/// plane's built-in worker.
+/// Creates a job whose task needs the key that encrypts the secrets in a backup chain. The key is sealed
+/// (encrypted) for the cell, so that a transfer worker never sees it.
 pub(super) async fn create_job_with_secrets_key<T: Task>(
     cx: &Context,
     (repository, chain): (&BackupRepository, ChainHandle),
@@ -44,12 +43,8 @@ pub(super) async fn create_job_with_secrets_key<T: Task>(
     let key = repository.secrets_key(&chain)?;
     let sealed_key =
         cx.cell_admin.seal_backup_key(&access.cell, access.account, &key).await.map_err(to_unavailable_error)?;
-    let create_job =
-        |secrets_key| cx.transfer_dispatcher.create_job(access.account, vec![access], build_task(chain, secrets_key));
-    Ok(match sealed_key {
-        Some(sealed_key) => create_job(SecretsKey::Sealed(sealed_key)),
-        None => create_job(SecretsKey::Plain(key)).require_built_in_worker(),
-    })
+    let task = build_task(chain, SecretsKey::Sealed(sealed_key));
+    Ok(cx.transfer_dispatcher.create_job(access.account, vec![access], task))
 }
 
 /// Adds a backup to a chain. Does not retry if the worker fails, so that the failure is recorded and other accounts can

@@ -16,7 +16,6 @@ use crate::{
             Command, RecoveryStep,
             recovery::{ImportedBucket, to_imported_account},
         },
-        format::V12,
         read,
         record::backups::RestoreRecord,
         rules::{account::normalize_email, cell},
@@ -40,7 +39,7 @@ use crate::{
     },
 };
 use bulkhead_api::{BackupRestore, RestoreKind, RestoreOutcome};
-use bulkhead_model::{AccountId, Epoch, error_text::TransferErrorCode};
+use bulkhead_model::{AccountId, Epoch};
 use bulkhead_service::fail_point::FailPoint;
 use bulkhead_transfer::{
     AccountPresence, CellClient, PresenceCommand,
@@ -81,9 +80,7 @@ pub(super) async fn run(cx: &Context, account: AccountId) -> Result<(), BackupEr
     match attempt_restore(cx, &record, &mut outcome).await {
         Ok(()) => {
             tracing::info!(%account, what = ?record.restore.kind, failed = outcome.failure_reason, left_out = outcome.skipped_count, "restore finished");
-            if cx.directory.raft_replica().format_version() >= V12 {
-                propose(cx, BackupCommand::PreserveLastDrill { account }).await?;
-            }
+            propose(cx, BackupCommand::PreserveLastDrill { account }).await?;
             Ok(record_outcome(outcome, true).await?)
         }
         Err(BackupError::Unavailable(reason)) => {
@@ -256,7 +253,7 @@ async fn restore_from_backup(
                 is_single_key,
                 destination_bucket,
                 started_at: restore.started_at,
-                secrets_key,
+                secrets_key: Some(secrets_key),
             };
 
             let task = RestoreObjects { chain: handle, selection };
@@ -285,12 +282,6 @@ async fn restore_from_backup(
     let result = restore_future.await;
     let should_mark_chain_damaged = match &result {
         Err(BackupError::Damaged { .. }) => true,
-        // An unknown call means that the transfer worker and the cell run different builds, which does not indicate
-        // that the chain is damaged. The error code is parsed from the text, because a worker's `BackupError` has no
-        // field for it.
-        Err(BackupError::Refused(reason)) if TransferErrorCode::from_text(reason) == TransferErrorCode::UnknownCall => {
-            restore_attempt.has_found_damage
-        }
         // Chunks that were unreadable when the backup was taken, and were therefore skipped, are no reason to mark the
         // chain as damaged, because a new full backup would skip them too. The next backup checks whether they are
         // readable again.
@@ -550,15 +541,7 @@ async fn verify_copy(cx: &Context, cell_client: &CellClient) -> Result<(), Backu
     loop {
         let started_at = cx.env.clock.now();
         let call = Call::Damage(DamageCall::Verify { from: cursor });
-        let (next, bytes): (Option<_>, u64) = match cell_client.call_with_error_code(&call).await {
-            Err(failure) if failure.code == TransferErrorCode::UnknownCall => {
-                let cell = &cell_client.cell;
-                return Err(BackupError::Refused(format!(
-                    "upgrade cell {cell}, which cannot decrypt objects in a drill: {failure}"
-                )));
-            }
-            result => result.map_err(TransferFailure::from)?,
-        };
+        let (next, bytes): (Option<_>, u64) = cell_client.call(&call).await?;
 
         if next.is_none() {
             return Ok(());

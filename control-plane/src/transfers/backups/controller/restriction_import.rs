@@ -191,10 +191,7 @@ async fn reserve_bucket_names(
         Some(_) | None => false,
     };
 
-    if is_served
-        || read::tombstones::purged_account(&view, account)?.is_some()
-        || cx.directory.raft_replica().format_version() < format::V13
-    {
+    if is_served || read::tombstones::purged_account(&view, account)?.is_some() {
         return Ok(());
     }
 

@@ -7,8 +7,7 @@ use crate::{
     directory::{
         DirectoryError,
         change_tracking::{CachedTable, ChangeTracker},
-        format::{self, V13},
-        keys, read,
+        format, keys, read,
         record::backups::{TargetCheck, TargetChecker},
     },
     dispatch::connections::WorkerConnection,
@@ -82,8 +81,7 @@ impl TargetCheckJob {
         let target_changed_at = read::backups::target_changed_at(&view)?;
 
         // A directory that is being recovered may have an outdated target. A learner never runs backups.
-        let can_check = replica.format_version() >= V13
-            && replica.status().learners.iter().all(|learner| learner.node != cx.node_id)
+        let can_check = replica.status().learners.iter().all(|learner| learner.node != cx.node_id)
             && cx.directory_verification.routing_blocker(&cx.directory)?.is_none()
             && !read::is_on_hold(&view)?;
         let target = config.target.filter(|_| can_check);

@@ -15,7 +15,6 @@ use crate::{
     directory::{
         DirectoryError,
         command::Rejection,
-        format::V13,
         read,
         record::{Account, backups::RestoreRecord},
         rules::{
@@ -50,9 +49,6 @@ pub async fn start_restore(cx: &Context, id: AccountId, request: BackupRestoreRe
     let mut repository = open_repository(cx).await?;
     let account = check_preconditions(cx, id, &kind).await?;
     let keep_locks = matches!(kind, RestoreKind::Objects { .. }) && keep_locks != Some(false);
-    if keep_locks && !cx.directory.wait_until_format_supported(V13).await {
-        return Err(HttpError::conflict("cannot restore locks, because a control plane node is too old; upgrade it"));
-    }
 
     // Read the last recorded backup from the directory before listing the backup target. In the opposite order, a
     // backup that finished in between would appear to be missing from the target.

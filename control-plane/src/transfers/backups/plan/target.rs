@@ -6,14 +6,10 @@ use crate::{
     accounts::plan::restrictions,
     cell_client::CellError,
     context::Context,
-    directory::{
-        DirectoryError,
-        format::{V12, V14},
-        read,
-        record::backups::TargetJob,
-    },
+    directory::{DirectoryError, read, record::backups::TargetJob},
     limits::backups::TARGET_CHECK_ERROR_CHARS_MAX,
     transfers::backups::command::BackupCommand,
+    upgrade,
 };
 use bulkhead_api::{BackupPoint, BackupTarget};
 use bulkhead_model::{
@@ -86,7 +82,7 @@ pub async fn record_job_error(cx: &Context, job: TargetJob, error: Option<&Backu
     let error: Option<String> =
         error.map(|error| error.to_string().chars().take(TARGET_CHECK_ERROR_CHARS_MAX).collect());
     let recorded_error = read::backups::target_job_errors(&cx.directory.local_view())?.0.remove(&job);
-    if error == recorded_error || cx.directory.raft_replica().format_version() < V14 {
+    if error == recorded_error || !upgrade::TARGET_JOB_ERRORS.is_open_at(cx.directory.raft_replica().format_version()) {
         return Ok(());
     }
     propose(cx, BackupCommand::RecordTargetJobError { job, error }).await
@@ -120,12 +116,7 @@ pub async fn schedule_replacement_backup(cx: &Context, account: AccountId) -> Re
     drop(view);
 
     if is_backed_up {
-        let command = if cx.directory.raft_replica().format_version() >= V12 {
-            BackupCommand::MarkBackupUnusable { account }
-        } else {
-            BackupCommand::StartBackups { accounts: vec![account] }
-        };
-        propose(cx, command).await?;
+        propose(cx, BackupCommand::MarkBackupUnusable { account }).await?;
     }
 
     Ok(())

@@ -3,7 +3,6 @@
 use crate::{
     context::Context,
     directory::{
-        format::V13,
         read,
         record::backups::{TargetCheck, TargetChecker},
         rules::standalone,
@@ -185,7 +184,7 @@ pub fn running_nodes(cx: &Context) -> Vec<NodeId> {
 pub async fn wait_for_checks(cx: &Context) -> Result<(), StoreError> {
     let is_on_hosts = cx.provisioner.host_provisioner().is_some();
     let nodes = running_nodes(cx);
-    if cx.directory.raft_replica().format_version() < V13 || nodes.len() == 1 && !is_on_hosts {
+    if nodes.len() == 1 && !is_on_hosts {
         return Ok(());
     }
 

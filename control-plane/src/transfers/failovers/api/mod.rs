@@ -7,7 +7,6 @@ mod written_off;
 use crate::{
     context::Context,
     directory::{
-        format::V13,
         read,
         record::moves::{CopyState, MovePurpose, StandbyPhase},
     },
@@ -146,7 +145,7 @@ async fn fail_over_to_copy(
     let mut warnings = Vec::new();
     if !failover_copy.is_stale {
         let mut comparison = other_copies::compare_with_chosen_copy(cx, id, &failover_copy.cell_client.cell).await?;
-        if request.to.is_none() && cx.directory.raft_replica().format_version() >= V13 {
+        if request.to.is_none() {
             failover_copy.cell_client = comparison.newer_copy.take().unwrap_or(failover_copy.cell_client);
         }
         warnings.extend(comparison.warnings());

@@ -9,7 +9,6 @@ use crate::{
     context::Context,
     directory::{
         command::placement::RequestCellForPurpose,
-        format::V13,
         read,
         record::{Cell, placement::CellPurpose},
         rules::cell,
@@ -73,9 +72,6 @@ async fn check(cx: &Context, old: &CellId, request: &StampSuccessor) -> Result<C
     let refuse = |reason: String| HttpError::conflict(format!("cell {old} cannot be replaced: {reason}"));
     cell::check_name(&request.name).map_err(HttpError::bad_request)?;
     cx.require_directory_not_on_hold().await?;
-    if !cx.directory.wait_until_format_supported(V13).await {
-        return Err(refuse("the upgrade of the control plane is not finished; run `bulkhead rollout finish`".into()));
-    }
 
     let record = read_cell_record(cx, old).await?;
     let reason = rejection_reason(&cx.directory.local_view(), old, &record, &request.name)?;

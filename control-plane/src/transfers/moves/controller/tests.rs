@@ -55,7 +55,7 @@ fn respond_with_incomplete_undo_log(call: &Call) -> Bytes {
     let presence = AccountPresence::Copy { start_epoch: Epoch(1) };
     let position = Bytes::new();
     if *call == Call::Undo(UndoCall::Status) {
-        encode_ok(UndoStatus { is_supported: true, has_records: true, position })
+        encode_ok(UndoStatus::new(position))
     } else if let Call::Undo(UndoCall::IsComplete { .. }) = call {
         encode_ok(false)
     } else if *call == Call::GetDigests {

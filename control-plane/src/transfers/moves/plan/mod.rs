@@ -15,7 +15,7 @@ use crate::{
     directory::{
         DirectoryError,
         command::{DisasterRecoveryCommand, Rejection},
-        format, read,
+        read,
         record::{
             Account, Cell,
             moves::{CopyState, MoveRecord, StandbyPhase},
@@ -127,12 +127,6 @@ pub async fn plan_move_in_regions(
         .await;
 
     let source_status = fetch_account_status(cx, &account.cell, id).await.map_err(rejection)?;
-    let uses_queues = cx
-        .cell_admin
-        .queued_message_count(&account.cell, id)
-        .await
-        .map_err(|error| rejection(error.to_string()))?
-        .is_some();
     let required = rules::required_capacity(&account, stored_usage(&source_status));
     let is_requested = |cell: &CellId| to.as_ref().map_or(*cell != account.cell, |to| to == cell);
     let mut candidates = Vec::new();
@@ -170,7 +164,7 @@ pub async fn plan_move_in_regions(
             None if !has_reusable_copy && copy_may_be_ahead_of_account(cx, id, &cell).await? => {
                 Err(format!("cell {cell}: its copy may have writes that the account has lost; see `bulkhead health`"))
             }
-            None => fetch_target_status(cx, &cell, id, uses_queues).await,
+            None => fetch_account_status(cx, &cell, id).await,
         };
 
         match target_status_result {
@@ -195,19 +189,6 @@ pub async fn plan_move_in_regions(
         rejection_reasons.push("add a cell with `bulkhead cell stamp`".into());
     }
     Err(rejection(rejection_reasons.join("; ")))
-}
-
-/// Like [`fetch_account_status`], but fails if the cell could not import the account's queues.
-async fn fetch_target_status(
-    cx: &Context,
-    cell: &CellId,
-    account: AccountId,
-    uses_queues: bool,
-) -> Result<AccountStatus, String> {
-    if uses_queues && !cx.cell_admin.supports_queues(cell).await.map_err(|error| error.to_string())? {
-        return Err(format!("cell {cell}: its build does not support the account's queues; upgrade the cell first"));
-    }
-    fetch_account_status(cx, cell, account).await
 }
 
 /// Returns why a cell cannot accept an account that needs the `required` capacity, according to the directory and the
@@ -260,9 +241,6 @@ fn target_rejection_reason(
 
 /// Ends the drain of a cell that is empty or has been reopened.
 pub async fn end_drain(cx: &Context, cell: CellId) -> Result<(), DirectoryError> {
-    if cx.directory.raft_replica().format_version() < format::V12 {
-        return propose(cx, MoveCommand::EndDrain { cell }).await;
-    }
     cx.directory.propose(DisasterRecoveryCommand::FinishDrain { cell }).await.map(drop)
 }
 
@@ -411,26 +389,4 @@ pub fn log_move_result(account: AccountId, Move { from, to, step, .. }: &Move) {
     };
 
     metrics::counter!("bulkhead_moves_total", "result" => result).increment(1);
-}
-
-#[cfg(test)]
-mod tests {
-    use super::{AccountId, fetch_target_status};
-    use crate::testing::ControlPlaneFixture;
-
-    #[tokio::test]
-    async fn account_with_queues_cannot_move_to_cell_before_format_14() {
-        let fixture = ControlPlaneFixture::start().await;
-        let cell = "c1".parse().expect("a valid name");
-        for (format_version, uses_queues, is_rejected) in [(13, true, true), (13, false, false), (14, true, false)] {
-            fixture.fake_cell.lock().format_version = Some(format_version);
-            let reason =
-                fetch_target_status(&fixture.cx, &cell, AccountId::PROBE, uses_queues).await.err().unwrap_or_default();
-            assert_eq!(
-                reason.contains("does not support the account's queues"),
-                is_rejected,
-                "format {format_version}: {reason}"
-            );
-        }
-    }
 }

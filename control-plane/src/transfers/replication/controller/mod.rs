@@ -33,9 +33,6 @@ use stalls::{JobHealth, StallRecorder, StalledJobs};
 use std::collections::{BTreeMap, BTreeSet};
 use tokio::sync::watch;
 
-/// The job number that is used for a cell whose build does not support tickets, and which therefore has none to revoke.
-const JOB_NUMBER_WITHOUT_TICKETS: u64 = 0;
-
 /// The controller of replication. Each cell is handled independently of the others.
 struct ReplicationController {
     stalls: StalledJobs,
@@ -158,7 +155,8 @@ async fn run_account_job(
         let attempt = async {
             // Confirm leadership before revoking the old job, because a leader without a quorum could not replace it.
             cx.directory.linearizable_view().await.map_err(transient_failure)?;
-            let job_number = allocate_job_number(cx, cell, account).await?;
+            let cell_client = cx.cell_admin.transfer_client_for_peer(cell, account, None).await?;
+            let job_number = cell_client.begin_replication().await?;
 
             // Confirm leadership again, so that a former leader does not start a job under the new job number with
             // destinations from its outdated directory.
@@ -188,25 +186,6 @@ async fn run_account_job(
             }
         }
     }
-}
-
-/// Revokes the tickets of the account's earlier jobs, and returns the number of the new job.
-pub(super) async fn allocate_job_number(
-    cx: &Context,
-    cell: &CellId,
-    account: AccountId,
-) -> Result<u64, TransferFailure> {
-    if let Some(job_number) =
-        cx.cell_admin.transfer_client_for_peer(cell, account, None).await?.begin_replication().await?
-    {
-        return Ok(job_number);
-    }
-
-    if cx.cell_admin.accepts_tickets(cell).await.map_err(|error| TransferFailure::Transient(error.to_string()))? {
-        let reason = "a node cannot revoke the tickets of earlier replication jobs; upgrade the cell's nodes";
-        return Err(TransferFailure::Transient(reason.into()).in_cell(cell));
-    }
-    Ok(JOB_NUMBER_WITHOUT_TICKETS)
 }
 
 /// Makes the source cell queue again the object versions whose replicas a destination bucket may have lost. The cell
@@ -325,7 +304,7 @@ async fn run_and_monitor_job(
         health.record(last_report.last_error.as_deref());
         // Start a new job if this one's tickets were revoked. That happens if a revocation reached the cell late,
         // because the call had timed out or came from a former leader.
-        if last_report.error_code() == Some(TransferErrorCode::TicketRevoked) {
+        if last_report.code == Some(TransferErrorCode::TicketRevoked) {
             cx.env.clock.sleep_coarse(QUEUE_POLL_INTERVAL).await;
             break;
         }

@@ -3,9 +3,7 @@
 
 use crate::{
     context::{Context, controller::Controller},
-    directory::{
-        DirectoryError, command::workers::WorkerCommand, format::V12, read, record::workers::StalledReplication,
-    },
+    directory::{DirectoryError, command::workers::WorkerCommand, read, record::workers::StalledReplication},
     limits::{
         STALL_REPORT_AFTER,
         standbys::{STALLED_ACCOUNTS_LISTED_MAX, STORED_ERROR_CHARS_MAX},
@@ -96,9 +94,7 @@ impl Job for StallRecorder {
     type Error = DirectoryError;
 
     async fn step(&mut self) -> Result<Duration, DirectoryError> {
-        if self.cx.directory.raft_replica().format_version() >= V12
-            && let Some(stalled) = self.updated_record()?
-        {
+        if let Some(stalled) = self.updated_record()? {
             self.cx.directory.propose(WorkerCommand::RecordStalledReplication(stalled)).await?;
         }
         Ok(QUEUE_POLL_INTERVAL)

@@ -12,7 +12,6 @@ use crate::{
     context::Context,
     directory::{
         command::Rejection,
-        format::V12,
         read,
         record::{
             Account,
@@ -214,27 +213,16 @@ async fn add(
     drop(view);
     if !has_standby {
         let plan = target::plan_copy(&cx, id, request.cell, &region, &shared_cells).boxed().await?;
-        // Check that both cells support standbys, with a call that older builds reject.
-        for cell in [&plan.source_cell, &plan.target_cell] {
-            if let Some(cell_client) = cx.cell_admin.transfer_client(cell, id).await? {
-                cell_client
-                    .call::<Vec<bulkhead_transfer::replication::ReplicationQueue>>(&call::Call::ListReplicationQueues)
-                    .await
-                    .map_err(|reason| rejection(reason.to_string()))?;
-            }
+        if super::read::count_standbys(&cx.directory.local_view())? >= STANDBYS_MAX {
+            return Err(rejection(format!("the fleet has reached the limit of {STANDBYS_MAX} standbys")));
         }
 
-        let stored_usage = moves::plan::stored_usage(&plan.source_status);
-        let cell = plan.target_cell;
-        let observed_load = plan.observed_load;
-        let command = if cx.directory.raft_replica().format_version() < V12 {
-            StandbyCommand::AddStandby { account: id, cell, observed_load, stored_usage }
-        } else if super::read::count_standbys(&cx.directory.local_view())? < STANDBYS_MAX {
-            StandbyCommand::AddStandbyWithoutFleetLimit { account: id, cell, observed_load, stored_usage }
-        } else {
-            return Err(rejection(format!("the fleet has reached the limit of {STANDBYS_MAX} standbys")));
+        let command = StandbyCommand::AddStandbyWithoutFleetLimit {
+            account: id,
+            cell: plan.target_cell,
+            observed_load: plan.observed_load,
+            stored_usage: moves::plan::stored_usage(&plan.source_status),
         };
-
         propose(&cx, command).await?;
     }
 

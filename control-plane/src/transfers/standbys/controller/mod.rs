@@ -16,9 +16,7 @@ use crate::{
     cell_client::CellError,
     context::{Context, task_pool::FailureStreak},
     directory::{
-        DirectoryError,
-        format::V12,
-        read,
+        DirectoryError, read,
         record::moves::{CopyRecord, CopyState, StandbyPhase},
     },
     limits::{POLL_INTERVAL, STALL_REPORT_AFTER},
@@ -371,7 +369,7 @@ impl StandbyMaintainer<'_> {
             && last_sync_point(observed).is_some()
             && observed.record.last_error.is_none();
         match outcome {
-            Ok(Some(sync_point)) if can_batch_sync_point && cx.directory.raft_replica().format_version() >= V12 => {
+            Ok(Some(sync_point)) if can_batch_sync_point => {
                 self.pending_sync_points
                     .lock()
                     .insert((account, self.cell.clone()), (observed.record.start_epoch, sync_point));

@@ -22,9 +22,8 @@ use bulkhead_transfer::{
         TransferFailure,
     },
     import_session::ImportSession,
-    signed_digests::{DigestKey, DigestSigner, DigestStatement},
+    signed_digests::{DigestKey, DigestSigner, DigestStatement, WithSignedDigests},
     standby::StandbyDigests,
-    ticket::PublicKey,
     unsent_writes::{self, CandidatePage, SearchCursor, UnsentCandidate, UnsentWriteSearch},
 };
 use bulkhead_worker::standbys::task::{StandbyReport, UpdateStandby};
@@ -76,8 +75,12 @@ fn digests(rows: u64) -> AccountDigests {
     }
 }
 
+fn unsigned_response(response: impl serde::Serialize) -> Bytes {
+    ok_response(WithSignedDigests { response, signed: None })
+}
+
 fn export_response(page: Option<Bytes>) -> Bytes {
-    ok_response((ExportedPage { page, position: Bytes::new(), is_last: true, is_busy: false }, Some(digests(1))))
+    unsigned_response((ExportedPage { page, position: Bytes::new(), is_last: true, is_busy: false }, Some(digests(1))))
 }
 
 /// Responds for both cells of a standby that is in sync.
@@ -91,8 +94,8 @@ fn respond_in_sync(call: &Call) -> Bytes {
     } else if *call == Call::AdvanceDigests {
         ok_response(true)
     } else if *call == Call::GetDigests {
-        ok_response(digests(1))
-    } else if matches!(call, Call::Status | Call::ChangePresence(..) | Call::BeginImportSession { .. }) {
+        unsigned_response(digests(1))
+    } else if matches!(call, Call::Status | Call::ChangePresenceWithProof { .. } | Call::BeginImportSession { .. }) {
         ok_response(status(COPY_PRESENCE, 0))
     } else {
         permanent_failure_response("unexpected call")
@@ -171,8 +174,13 @@ async fn standby_is_kept_when_its_cell_is_out_of_raw_space() {
 }
 
 #[tokio::test]
+async fn unsigned_comparison_does_not_verify_the_standby() {
+    let reason = "the cells have not signed the checksums that the worker reported";
+    assert_eq!(run_one_step(respond_in_sync).await, Err(TransferFailure::Transient(reason.into())));
+}
+
+#[tokio::test]
 async fn job_fails_after_another_job_takes_over_the_copy() {
-    assert_eq!(run_one_step(respond_in_sync).await, Ok(true));
     let script = |call: &Call| {
         if *call == Call::Status { ok_response(status(COPY_PRESENCE, 1 << 40)) } else { respond_in_sync(call) }
     };
@@ -200,11 +208,10 @@ async fn trimmed_feed_is_transient_error_if_another_worker_advanced_copy() {
 
 #[tokio::test]
 async fn digest_mismatch_finishes_job_and_is_permanent_failure() {
-    let (fixture, account, cell) =
-        fixture_with_standby(
-            |call| if *call == Call::GetDigests { ok_response(digests(2)) } else { respond_in_sync(call) },
-        )
-        .await;
+    let (fixture, account, cell) = fixture_with_standby(|call| {
+        if *call == Call::GetDigests { unsigned_response(digests(2)) } else { respond_in_sync(call) }
+    })
+    .await;
     let task = UpdateStandby { import_session: ImportSession::from_status(Epoch(1), &status(COPY_PRESENCE, 0)) };
     let current_cell = "c1".parse().expect("a valid name");
     let update =
@@ -349,7 +356,6 @@ async fn convert_deposed_cell(script: fn(&Call) -> Bytes, region: &str) -> Resul
     let cx = &fixture.cx;
     let expected = (Epoch(1), StandbyPhase::Following);
     let to = StandbyPhase::Deposed;
-    fixture.fake_cell.lock().public_key = Some(PublicKey([1; 32]));
     fixture.propose(StandbyCommand::SetRegions { account, regions: vec![region.into()] }).await;
 
     fixture

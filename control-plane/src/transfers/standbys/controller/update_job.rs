@@ -93,9 +93,9 @@ impl UpdateJob {
             sync_point.is_some_and(|sync_point| sync_point.at.plus(COMPARISON_REPORT_AGE_MAX) < clock.wall_time());
 
         // The signed time exposes a repeated report, and the reported time corrects a node's clock that is ahead.
-        Ok(sync_point.map(|reported| {
-            signed_limit.map_or(reported, |signed| SyncPoint { at: signed.at.min(reported.at), ..signed })
-        }))
+        Ok(sync_point
+            .zip(signed_limit)
+            .map(|(reported, signed)| SyncPoint { at: signed.at.min(reported.at), ..signed }))
     }
 }
 

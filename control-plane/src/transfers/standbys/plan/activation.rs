@@ -7,10 +7,10 @@ use crate::{
     directory::read,
 };
 use bulkhead_api::SyncPoint;
-use bulkhead_model::{CellId, ClaimId, Epoch, Timestamp, api::cell::ActivateCopy, restrictions::Restriction};
+use bulkhead_model::{CellId, ClaimId, Epoch, Timestamp, api::cell::ActivateCopy};
 use bulkhead_transfer::{
     CellClient,
-    call::{AccountStatus, PresenceCommandParams, TransferFailure},
+    call::{AccountStatus, TransferFailure},
 };
 
 #[derive(Clone, PartialEq, Eq)]
@@ -63,32 +63,8 @@ pub async fn activate_copy(
         pauses_replication_and_webhooks,
     };
 
-    if cx.cell_admin.activate_copy(cell, *account, &activation).await.map_err(transient_failure)? {
-        return cell_client.status().await;
-    }
-
-    // The cell's build is too old to apply restrictions during the activation. Continue only if all of them are of a
-    // kind that the control plane itself enforces after the activation.
-    let is_enforced_by_directory = |restriction: &Restriction| match restriction {
-        Restriction::DisabledKey(key) | Restriction::DeletedKey(key) => key.embedded_account_id().is_none(),
-        other => {
-            other.is_data_loss()
-                || other.blocks_all_requests()
-                || matches!(other, Restriction::ForbiddenRegion(_) | Restriction::NewerBackup(_))
-                || matches!(other, Restriction::UsedKeySecrets(_))
-        }
-    };
-
-    if !activation.restrictions.imposed().all(is_enforced_by_directory) {
-        return Err(transient_failure(format!("upgrade cell {cell}, which cannot apply the tenant's revocations")));
-    }
-    cell_client
-        .activate_outdated_copy(
-            copy_epoch,
-            epoch,
-            PresenceCommandParams { last_claim_id: last_claim, ..PresenceCommandParams::default() },
-        )
-        .await
+    cx.cell_admin.activate_copy(cell, *account, &activation).await.map_err(transient_failure)?;
+    cell_client.status().await
 }
 
 /// Returns the cell whose change feed the copy has followed, or `None` if that is uncertain. `recorded_source` is the

@@ -20,7 +20,7 @@ pub struct BackupSource {
     pub due_at: Timestamp,
     /// The chain of the last backup that the directory has recorded.
     pub last_recorded_chain: Option<String>,
-    /// Whether a new chain is signed. That requires a finished upgrade.
+    /// Whether a new chain is signed. Only the tests of unsigned backups turn this off.
     pub can_sign: bool,
     /// See [`AccountInfo::read_at`](super::writer::AccountInfo::read_at).
     pub read_at: Timestamp,

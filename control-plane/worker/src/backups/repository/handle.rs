@@ -28,12 +28,10 @@ pub struct ChainHandle {
 }
 
 /// The key with which a cell encrypts the account's secrets (such as access keys) when it exports them to a chain.
+/// It is an enum because the JSON of a job names the variant.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub enum SecretsKey {
     Sealed(SealedBackupKey),
-    /// An unencrypted key, for a cell whose build does not support sealed (encrypted) keys. Must not be sent to a
-    /// remote worker.
-    Plain(BackupKey),
 }
 
 /// Files that were missing or too short, each with the offset of a missing byte.

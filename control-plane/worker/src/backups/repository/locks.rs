@@ -1,6 +1,7 @@
 //! Finds out whether a restore of objects would bring back any that are locked. Only a cell can decode the locks.
 
 use super::{BackupError, BackupRepository, Chain};
+use crate::upgrade;
 use bulkhead_transfer::{
     CellClient,
     backup::ObjectLockCall,
@@ -30,12 +31,8 @@ impl Chain {
 
             let records = objects.iter().map(|selected| selected.object.record.clone()).collect();
             let call = Call::ObjectLock(ObjectLockCall::FindLocked { records });
-            let Some(position) = cell_client.call_if_supported::<Option<u64>>(&call).await? else {
-                return Err(BackupError::Refused(format!(
-                    "cannot check whether the objects are locked, because cell {cell} runs an older build; upgrade it, \
-                     or restore without locks by adding --drop-locks"
-                )));
-            };
+            let response = cell_client.call_with_error_code::<Option<u64>>(&call).await;
+            let position = response.map_err(|error| upgrade::lock_search_error(cell, error))?;
 
             if let Some(position) = position {
                 let locked = usize::try_from(position).ok().and_then(|position| objects.get(position));

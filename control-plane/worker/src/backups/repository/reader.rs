@@ -181,9 +181,6 @@ impl<'r> BackupReader<'r> {
                 (None, SecretsKey::Sealed(key)) => {
                     Call::RestoreSealed { start_epoch, step, page: page.rows.clone(), bodies, lost_blobs, key }
                 }
-                (None, SecretsKey::Plain(key)) => {
-                    Call::Restore { start_epoch, step, page: page.rows.clone(), bodies, lost_blobs, key }
-                }
             };
 
             let status = match self.call_and_send_chunks(&page, &call).await {

@@ -44,8 +44,7 @@ impl Repair {
     /// Repairs the lost chunks of which a backup chain has a copy. A damaged file is treated as not containing the
     /// chunk.
     pub async fn search_chain(&mut self, repository: &BackupRepository, chain: &Chain) -> Result<(), BackupError> {
-        // A cell that runs an older build cannot search the bodies of inline objects. Defer that error, so that the
-        // search of the backup's chunks continues.
+        // Defer a failure to search the bodies of inline objects, so that the search of the backup's chunks continues.
         let mut body_search_result = Ok(());
         let ancestor_chunks = self.ancestor_chunks().await?;
         for (page_number, location) in (1..).zip(chain.page_locations()) {
@@ -131,11 +130,7 @@ impl Repair {
         let mut ancestor_chunks = Vec::new();
         for &LostChunk { id, .. } in &self.lost_chunks {
             let call = Call::Damage(DamageCall::ListAncestorChunks { id });
-            // Cells that run an older build do not record where a rewritten pack's bytes came from.
-            let Some(chunk_lists) = self.cell_client.call_if_supported::<Vec<Vec<PortableChunkName>>>(&call).await?
-            else {
-                break;
-            };
+            let chunk_lists: Vec<Vec<PortableChunkName>> = self.cell_client.call(&call).await?;
             ancestor_chunks.extend(chunk_lists.into_iter().filter(|names| !names.is_empty()).map(|names| (id, names)));
         }
 
@@ -220,8 +215,7 @@ async fn read_intact_chunk(
 }
 
 /// Returns the label that is authenticated when a placeholder is encrypted for a chunk that a backup had to skip. The
-/// placeholder contains zeros of the chunk's length, so that later chunks keep their offsets. Older builds cannot
-/// decrypt it, and report the object as damaged.
+/// placeholder contains zeros of the chunk's length, so that later chunks keep their offsets.
 pub(super) fn skipped_chunk_label(offset: u64) -> String {
     format!("skipped chunk {offset}")
 }

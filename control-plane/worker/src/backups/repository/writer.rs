@@ -275,10 +275,8 @@ impl<'w> Writer<'w> {
         let feed_consumer = backup::feed_consumer_name(&self.chain.name);
         let position = self.position.clone();
         let committed_position = self.committed_position.clone();
-        let call = match self.source.secrets_key.clone() {
-            SecretsKey::Sealed(key) => Call::ExportBackupSealed { feed_consumer, position, committed_position, key },
-            SecretsKey::Plain(key) => Call::ExportBackup { feed_consumer, position, committed_position, key },
-        };
+        let SecretsKey::Sealed(key) = self.source.secrets_key.clone();
+        let call = Call::ExportBackupSealed { feed_consumer, position, committed_position, key };
 
         self.source.cell_client.call(&call).await
     }

@@ -14,7 +14,6 @@ use crate::{
             Command, RecoveryStep,
             recovery::{ImportedBucket, to_imported_account},
         },
-        format::V13,
         read,
         record::KeyState,
     },
@@ -170,9 +169,7 @@ pub async fn release_missing_names_and_keys(
     for (bucket, claim) in names {
         let request = ResolveClaim { bucket: bucket.clone(), account, claim };
         if cx.cell_admin.resolve_claim(&target.cell, &request).await? == ClaimOutcome::BucketAbsent {
-            if cx.directory.raft_replica().format_version() >= V13 {
-                cx.directory.propose(StandbyCommand::ReserveLostBucketName { bucket: bucket.clone(), claim }).await?;
-            }
+            cx.directory.propose(StandbyCommand::ReserveLostBucketName { bucket: bucket.clone(), claim }).await?;
             cx.directory.propose(Command::ReleaseBucket { bucket, claim }).await?;
         }
     }

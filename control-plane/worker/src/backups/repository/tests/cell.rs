@@ -71,7 +71,7 @@ async fn handle(State(cell): State<Arc<Mutex<FakeCell>>>, body: Bytes) -> Bytes 
     let call: Call = call::decode(&body).expect("a call");
     if let Some(failure) = cell.next_failure.take() {
         call::encode(&Err::<(), _>(failure))
-    } else if let Call::ExportBackup { position, feed_consumer, .. } = call {
+    } else if let Call::ExportBackupSealed { position, feed_consumer, .. } = call {
         let page = cell.sign(cell.export_page(position.first().copied().unwrap_or(0)), &position);
         let page = (feed_consumer == cell.feed_consumer).then_some(page);
         if let Some(hook) = cell.after_page_hook.take() {
@@ -81,7 +81,7 @@ async fn handle(State(cell): State<Arc<Mutex<FakeCell>>>, body: Bytes) -> Bytes 
     } else if let Call::AddPermanentFeedConsumer { feed_consumer } = call {
         cell.feed_consumer = feed_consumer;
         ok_response(())
-    } else if let Call::Restore { step, lost_blobs, .. } = call {
+    } else if let Call::RestoreSealed { step, lost_blobs, .. } = call {
         if lost_blobs.is_empty() {
             return ok_response(ImportReceipt::NeedsChunks { import_id: 0, blobs: vec![blob(0)] });
         }
@@ -104,7 +104,7 @@ async fn handle(State(cell): State<Arc<Mutex<FakeCell>>>, body: Bytes) -> Bytes 
         cell.restored_chunks.insert(import_id, chunk.bytes);
         ok_response(())
     } else if let Call::Damage(DamageCall::FindInlineBodies { .. }) = call {
-        call::encode(&Err::<(), _>(TransferFailure::Permanent("unknown call".into())))
+        call::encode(&Err::<(), _>(TransferFailure::Permanent("cannot search".into())))
     } else if let Call::Damage(DamageCall::ListAncestorChunks { .. }) = call {
         ok_response(Vec::<()>::new())
     } else if let Call::Damage(DamageCall::FindBlobsInPage { names, .. }) = call {

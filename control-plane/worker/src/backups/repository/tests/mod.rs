@@ -24,6 +24,7 @@ use bulkhead_api::{BackupPoint, BackupTarget, StoredBackups};
 use bulkhead_model::{AccountId, Epoch, FleetId, Timestamp};
 use bulkhead_service::{
     Env,
+    auth::Token,
     client::Client,
     http::{self as server, ListenerOptions},
 };
@@ -32,6 +33,7 @@ use bulkhead_transfer::{
     chain_scan::{ChainScan, ObjectFilter},
     signing::ChainKey,
     terms::ChainPurpose,
+    ticket::TicketKey,
 };
 use futures::FutureExt as _;
 use parking_lot::Mutex;
@@ -130,7 +132,7 @@ impl BackupFixture {
         let account_digest = account.digest(&self.source.cell_client.cell);
         self.cell.lock().terms = repository.job_terms(&chain, ChainPurpose::Write { account_digest })?;
 
-        let secrets_key = SecretsKey::Plain(repository.secrets_key(&chain)?);
+        let secrets_key = self.sealed_key(repository, &chain)?;
         let report = self.run_task(WriteBackup { chain, secrets_key, account }).await.expect("accepted");
         self.source.progress.lock().copied_bytes = report.state.copied_bytes;
         report.result.map(|()| report.state.backup_point.expect("a backup"))
@@ -167,6 +169,12 @@ impl BackupFixture {
         let mut repository = BackupRepository::create(self.target.clone(), &self.env).await.expect("a usable target");
         let ownership_result = repository.acquire_ownership(fleet, self.env.clock.wall_time(), || Ok(false)).await;
         (repository, ownership_result)
+    }
+
+    fn sealed_key(&self, repository: &BackupRepository, chain: &ChainHandle) -> Result<SecretsKey, BackupError> {
+        let admin_token = Token::new(&"admin".repeat(8)).expect("long enough");
+        let ticket_key = TicketKey::new(&self.source.cell_client.cell, &admin_token);
+        Ok(SecretsKey::Sealed(ticket_key.seal_backup_key(&self.env.rng, account(), &repository.secrets_key(chain)?)))
     }
 
     async fn open_repository(&self) -> BackupRepository {

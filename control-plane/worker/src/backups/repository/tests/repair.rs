@@ -34,7 +34,7 @@ async fn failed_inline_search_is_reported_only_if_chunk_remains_lost() {
     let point = fixture.put_and_back_up(&repository, "1").await.expect("backed up");
     let chain = repository.chain_handle(&repository.load_chain(account(), &point).await.expect("a chain"));
     for (lost_chunks, expected) in
-        [(vec![lost_chunk(1)], None), (vec![lost_chunk(1), lost_chunk(9)], Some("cell c1: unknown call"))]
+        [(vec![lost_chunk(1)], None), (vec![lost_chunk(1), lost_chunk(9)], Some("cell c1: cannot search"))]
     {
         let report =
             fixture.run_task(RepairChunks { lost_chunks, chain: Some(chain.clone()) }).await.expect("accepted");

@@ -4,7 +4,7 @@
 use super::{BackupFixture, account, chain_names};
 use crate::{
     backups::{
-        repository::{BackupError, BackupRepository, ChainHandle, SecretsKey, backup, days},
+        repository::{BackupError, BackupRepository, ChainHandle, backup, days},
         task::{RestoreAccount, VerifyChain},
     },
     task::TaskError,
@@ -152,7 +152,7 @@ async fn completed_but_unrecorded_full_backup_is_not_repeated() {
 async fn restore_skips_damaged_objects_only_on_request() {
     let (fixture, repository, point, chain) = fixture_with_one_backup().await;
     fs::remove_file(fixture.pack_file_path(&point)).expect("removable");
-    let secrets_key = SecretsKey::Plain(repository.secrets_key(&chain).expect("the master key"));
+    let secrets_key = fixture.sealed_key(&repository, &chain).expect("the master key");
     let task = RestoreAccount {
         chain,
         secrets_key,
