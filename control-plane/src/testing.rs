@@ -1,6 +1,6 @@
 //! A control-plane node in the test's own process, with a cell whose admin API is simulated.
 
-mod cell;
+pub mod cell;
 
 use crate::{
     cell_client::CellAdminClient,

@@ -55,9 +55,7 @@ pub fn too_small_reason(machine: &MachineHardware, report: &HostReport, blueprin
             false => (blueprint.index_space_bytes(), blueprint.memory_bytes()),
         };
 
-    let (available, required) = if blueprint.requires_directory_format_12() && report.disks.is_empty() {
-        ("an older build".into(), "a newer one".into())
-    } else if disk_count < blueprint.data_disk_count().into() {
+    let (available, required) = if disk_count < blueprint.data_disk_count().into() {
         (format_count(disk_count, "data disk"), blueprint.data_disk_count().to_string())
     } else if free_bytes < blueprint.data_space_bytes() {
         (format!("{} free", format_bytes(free_bytes)), format_bytes(blueprint.data_space_bytes()))

@@ -4,7 +4,6 @@
 use super::{command::AcmeCommand, endpoints, read, record::DNS_CHALLENGE_ID};
 use crate::{
     context::Context,
-    directory::format::V12,
     http::{
         error::{ApiResult, HttpError},
         extract::{JsonBody, PathId},
@@ -92,11 +91,5 @@ async fn set_dns_challenge(
 /// recovered from a snapshot, it must not report a state as missing, because a router would then order another
 /// certificate.
 async fn require_ready(cx: &Context) -> Result<(), HttpError> {
-    cx.require_directory_verified().await?;
-    if cx.directory.raft_replica().format_version() < V12 {
-        return Err(HttpError::unavailable(
-            "routers cannot share certificates until every control plane node is upgraded",
-        ));
-    }
-    Ok(())
+    cx.require_directory_verified().await
 }

@@ -85,12 +85,7 @@ async fn check_replication_destination(
     let owner = owner.flatten().ok_or_else(|| HttpError::not_found("no account owns this bucket name"))?;
     drop(view);
 
-    match cx.cell_admin.check_replication_destination(&owner.cell, &request).await {
-        Err(CellError::Rejected { status: StatusCode::NOT_FOUND, .. }) => {
-            Err(HttpError::not_found(format!("cell {} runs a build without this check", owner.cell)))
-        }
-        result => Ok(Json(result?)),
-    }
+    Ok(Json(cx.cell_admin.check_replication_destination(&owner.cell, &request).await?))
 }
 
 #[derive(Deserialize)]

@@ -1,7 +1,7 @@
 //! Calls that recover a cell that has lost a majority of the voters in its Raft group. The group replicates the cell's
 //! index (metadata database).
 
-use super::{CellAdminClient, CellError, restrictions::default_if_unsupported};
+use super::{CellAdminClient, CellError};
 use bulkhead_model::{
     AccountId, CellId, NodeId,
     api::cell::{
@@ -50,14 +50,13 @@ impl CellAdminClient {
     }
 
     /// Writes a freshness marker to the cell: a timestamp that later reveals whether the cell's disks were restored to
-    /// an older state. Returns false if the cell's index format is too old to support such markers.
-    pub async fn write_freshness_marker(&self, cell: &CellId, marker: &FreshnessMarker) -> Result<bool, CellError> {
-        let result = self.call_any_node(cell, Method::PUT, "/admin/v1/recovery/checkpoint", Some(marker)).await;
-        default_if_unsupported(result.map(|()| true))
+    /// an older state.
+    pub async fn write_freshness_marker(&self, cell: &CellId, marker: &FreshnessMarker) -> Result<(), CellError> {
+        self.call_any_node(cell, Method::PUT, "/admin/v1/recovery/checkpoint", Some(marker)).await
     }
 
     pub async fn latest_recovery(&self, cell: &CellId) -> Result<Option<IndexRecovery>, CellError> {
-        default_if_unsupported(self.call_any_node(cell, Method::GET, "/admin/v1/recovery", None::<&()>).await)
+        self.call_any_node(cell, Method::GET, "/admin/v1/recovery", None::<&()>).await
     }
 
     pub async fn accounts_unchecked_since_recovery(&self, cell: &CellId) -> Result<Vec<UncheckedAccount>, CellError> {

@@ -3,12 +3,9 @@
 use super::{CellAdminClient, CellError};
 use bulkhead_model::{
     AccessKeyId, AccountId, CellId, RequestId,
-    api::{
-        custom_keys::{ChangeCustomKey, CustomKey, CustomKeyChange, SavedKey, StoredKeyId},
-        error::UNKNOWN_ERROR_CODE,
-    },
+    api::custom_keys::{ChangeCustomKey, CustomKey, CustomKeyChange, SavedKey, StoredKeyId},
 };
-use http::{Method, StatusCode};
+use http::Method;
 
 impl CellAdminClient {
     /// Returns the custom keys of an account.
@@ -17,12 +14,12 @@ impl CellAdminClient {
     /// Fails with a [`CellError`] that indicates whether the call may have been executed. The same applies to all calls
     /// below.
     pub async fn custom_keys(&self, cell: &CellId, account: AccountId) -> Result<Vec<CustomKey>, CellError> {
-        empty_if_unsupported(self.call_account_api(cell, account, (Method::GET, "custom-keys"), None::<&()>).await)
+        self.call_account_api(cell, account, (Method::GET, "custom-keys"), None::<&()>).await
     }
 
     /// Returns the ids of all custom keys in a cell, including those in copies of accounts.
     pub async fn stored_key_ids(&self, cell: &CellId) -> Result<Vec<StoredKeyId>, CellError> {
-        empty_if_unsupported(self.fetch_all_pages(cell, "key-ids", |entry: &StoredKeyId| entry.cursor.clone()).await)
+        self.fetch_all_pages(cell, "key-ids", |entry: &StoredKeyId| entry.cursor.clone()).await
     }
 
     /// Changes a custom key. The change is applied once, even if the call is retried on several nodes.
@@ -45,15 +42,5 @@ impl CellAdminClient {
         wanted_id: Option<&AccessKeyId>,
     ) -> Result<Vec<AccessKeyId>, CellError> {
         self.call_account_api(cell, account, (Method::POST, "custom-keys/settle"), Some(&wanted_id)).await
-    }
-}
-
-/// A node that does not have the route responds without an error code. Its cell cannot have custom keys.
-fn empty_if_unsupported<T>(response: Result<Vec<T>, CellError>) -> Result<Vec<T>, CellError> {
-    match response {
-        Err(CellError::Rejected { status: StatusCode::NOT_FOUND, code, .. }) if code == UNKNOWN_ERROR_CODE => {
-            Ok(Vec::new())
-        }
-        other => other,
     }
 }

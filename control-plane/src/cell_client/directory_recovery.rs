@@ -1,6 +1,6 @@
 //! Calls that are used to rebuild a lost directory (the control plane's database) from the cells.
 
-use super::{CellAdminClient, CellError, first_success, restrictions::default_if_unsupported};
+use super::{CellAdminClient, CellError, first_success};
 use crate::limits::{CELL_CALL_TIMEOUT, POLL_INTERVAL, RECONCILE_INTERVAL};
 use bulkhead_api::CellNode;
 use bulkhead_model::{
@@ -40,19 +40,18 @@ impl CellAdminClient {
         first_success(cell, responses).await
     }
 
-    /// Returns the cell's tombstones (deletion records). A cell whose build does not support this call has none.
+    /// Returns the cell's tombstones (deletion records).
     pub async fn stored_tombstones(&self, cell: &CellId) -> Result<Vec<Tombstone>, CellError> {
-        default_if_unsupported(self.fetch_all_pages(cell, "tombstones", Tombstone::storage_key).await)
+        self.fetch_all_pages(cell, "tombstones", Tombstone::storage_key).await
     }
 
     /// Returns the cell from which the account's copy in `cell` is updated. Returns `None` for a kept copy that a move
-    /// left behind, or if the cell runs an older build, because the source is not recorded in those cases.
+    /// left behind, because its source is not recorded.
     pub async fn source_of_copy(&self, cell: &CellId, account: AccountId) -> Result<Option<CellId>, CellError> {
         let query =
             AccountId::new(account.value() - 1).map(|previous_id| format!("?after={previous_id}")).unwrap_or_default();
         let path = format!("/admin/v1/holdings/copies{query}");
-        let page: Vec<StoredCopy> =
-            default_if_unsupported(self.call_any_node(cell, Method::GET, &path, None::<&()>).await)?;
+        let page: Vec<StoredCopy> = self.call_any_node(cell, Method::GET, &path, None::<&()>).await?;
         Ok(page.into_iter().find(|copy| copy.account.account_id == account).and_then(|copy| copy.source_cell))
     }
 

@@ -279,12 +279,7 @@ impl CellAdminClient {
         let mut locks = AccountLocks::default();
         loop {
             let body = FindLocks { after: locks.next.take() };
-            let page = match self.call_account_api(cell, account, (Method::POST, "locks"), Some(&body)).await {
-                // A build that does not support this call does not support object lock either, so there are no locks.
-                Err(CellError::Rejected { status: StatusCode::NOT_FOUND, .. }) => AccountLocks::default(),
-                page => page?,
-            };
-
+            let page = self.call_account_api(cell, account, (Method::POST, "locks"), Some(&body)).await?;
             locks = locks.merge(page);
             if locks.next.is_none() || self.env.clock.now() >= deadline {
                 return Ok(locks);
@@ -397,8 +392,7 @@ impl CellAdminClient {
         Ok(responses.into_iter().map(|(node, storage)| NodeStorageResponse { node, storage }).collect())
     }
 
-    /// Returns, for each node, the format version of its copy of the index and digests of that copy's contents. Older
-    /// builds do not report them.
+    /// Returns, for each node, the format version of its copy of the index and digests of that copy's contents.
     pub async fn index_replica_statuses(
         &self,
         cell: &CellId,

@@ -168,8 +168,7 @@ impl CellAdminClient {
         let call = self.call_node(cell, summary_node.admin, Method::GET, CELL_SUMMARY_PATH, None::<&()>);
         let mut summaries = match tokio::time::timeout(CELL_SUMMARY_TIMEOUT, call).await {
             Ok(Ok(CellSummary { nodes })) => nodes,
-            // The node is down or runs an older build. Treat the summary as empty, so that every node is queried
-            // directly.
+            // The node is down. Treat the summary as empty, so that every node is queried directly.
             Ok(Err(_)) | Err(_) => Vec::new(),
         };
 
@@ -230,6 +229,7 @@ impl CellAdminClient {
         let storage = storage.ok().map(|storage| NodeStorage { extents: Vec::new(), ..storage });
         let load = load.ok();
         let jobs = jobs.ok();
+        let endpoint = endpoint.map(Some);
         NodeObservation {
             node: node.node,
             status,

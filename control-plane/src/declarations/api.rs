@@ -7,13 +7,14 @@ use super::{
 };
 use crate::{
     context::Context,
-    directory::{self, format::V14, record::fleet::RecoveryState},
+    directory::{self, record::fleet::RecoveryState},
     http::{
         error::{ApiResult, HttpError},
         extract::{JsonBody, PathId, QueryParams},
         routes::Routes,
     },
     limits::declarations::{DECLARATION_NAME_BYTES_MAX, PROBLEM_TEXT_BYTES_MAX, REPORTED_DIFFERENCES_MAX},
+    upgrade,
 };
 use axum::{Json, extract::State};
 use bulkhead_model::{
@@ -46,7 +47,7 @@ fn parse_id(name: String, ScopeQuery { account }: ScopeQuery) -> Result<Declarat
 async fn is_writable(cx: &Context) -> Result<bool, HttpError> {
     let fleet = directory::read::fleet(&cx.directory.linearizable_view().await?)?;
     let is_recovering = fleet.is_some_and(|fleet| fleet.recovery != RecoveryState::NotRecovering);
-    Ok(!is_recovering && cx.directory.wait_until_format_supported(V14).await)
+    Ok(!is_recovering && cx.directory.wait_for_gate(upgrade::DECLARATIONS).await)
 }
 
 async fn show(

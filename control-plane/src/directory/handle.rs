@@ -8,7 +8,7 @@ use super::{
     record::Cell,
 };
 use crate::limits::{DIRECTORY_TIMEOUT, FORMAT_VERSION_TIMEOUT, POLL_INTERVAL};
-use bulkhead_model::{AccountId, CellId, Timestamp, tombstone::Tombstone};
+use bulkhead_model::{AccountId, CellId, Timestamp, tombstone::Tombstone, upgrade_floor::Gate};
 use bulkhead_raft_store::{ProposeError, Replica, StoreError, View};
 use bulkhead_service::Env;
 use parking_lot::Mutex;
@@ -67,6 +67,15 @@ impl Directory {
         self.replica.format_version() >= version
     }
 
+    /// Waits up to [`FORMAT_VERSION_TIMEOUT`] for `gate` to open. Returns false on timeout.
+    pub async fn wait_for_gate(&self, gate: Gate) -> bool {
+        let deadline = self.env.clock.now() + FORMAT_VERSION_TIMEOUT;
+        while !gate.is_open_at(self.replica.format_version()) && self.env.clock.now() < deadline {
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+        gate.is_open_at(self.replica.format_version())
+    }
+
     /// Waits until the format version that all control plane nodes can read is at least `version`, or until `deadline`.
     /// A new Raft group, or one whose last member was just upgraded, reaches it within a second.
     async fn wait_for_format(&self, version: u8, deadline: Instant) {
@@ -87,8 +96,7 @@ impl Directory {
     async fn replicate(&self, command: Proposal) -> Result<CommandResult, DirectoryError> {
         let deadline = self.env.clock.now() + DIRECTORY_TIMEOUT;
         self.wait_for_format(command.format_version, deadline).await;
-        let caller = (self.replica.format_version() >= format::V2).then(caller::current_name);
-        let envelope = command.encode(self.env.clock.wall_time(), caller);
+        let envelope = command.encode(self.env.clock.wall_time(), Some(caller::current_name()));
         let outcome = match self.replica.propose(envelope.into(), deadline).await {
             Ok(outcome) => outcome,
             Err(ProposeError::NotExecuted(reason)) => return Err(DirectoryError::Unavailable(reason)),
@@ -100,13 +108,12 @@ impl Directory {
         format::decode::<CommandOutcome>(&outcome).map_err(StoreError::from)?.map_err(DirectoryError::Rejected)
     }
 
-    /// Records deletions as tombstones. Does nothing as long as some control plane node runs a build that cannot read
-    /// tombstones. Without a tombstone, copies of the deleted data in other cells are not deleted.
+    /// Records deletions as tombstones. Without a tombstone, copies of the deleted data in other cells are not deleted.
     ///
     /// # Errors
     /// Fails in the same cases as [`Directory::propose`].
     pub async fn add_tombstones(&self, tombstones: Vec<Tombstone>) -> Result<(), DirectoryError> {
-        if !tombstones.is_empty() && self.replica.format_version() >= format::V12 {
+        if !tombstones.is_empty() {
             self.propose(DisasterRecoveryCommand::AddTombstones(tombstones)).await?;
         }
         Ok(())

@@ -3,7 +3,7 @@
 use super::endpoints::{self, HostConfigSummary, SetHostConfig, file_digest};
 use crate::{
     context::Context,
-    directory::{command::host_config::ConfigureHosts, format::V13},
+    directory::command::host_config::ConfigureHosts,
     hosts::api::require_host_provisioner,
     http::{
         error::{ApiResult, HttpError},
@@ -67,11 +67,6 @@ async fn set(State(cx): State<Context>, JsonBody(request): JsonBody<SetHostConfi
     let host_provisioner = require_host_provisioner(&cx)?;
     config.validate().map_err(HttpError::bad_request)?;
     cx.require_directory_verified().await?;
-    if cx.directory.raft_replica().format_version() < V13 {
-        return Err(HttpError::conflict(
-            "configuring hosts requires a finished upgrade; see `bulkhead rollout status`",
-        ));
-    }
 
     let current = current_config(&cx, host_provisioner).await?;
     current.iter().for_each(|current| config.keep_files_of(&current.config));

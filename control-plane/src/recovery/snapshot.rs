@@ -16,7 +16,7 @@ use crate::directory::{
     keys::{self, FAMILIES},
     read,
 };
-use bulkhead_model::{FleetId, Timestamp};
+use bulkhead_model::{FleetId, Timestamp, upgrade_floor::DIRECTORY_FORMAT_FLOOR};
 use bulkhead_raft_store::{StateReader, StoreError};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
@@ -79,10 +79,9 @@ pub fn write(
     writer: &mut dyn Write,
 ) -> Result<(), SnapshotError> {
     let fleet = read::fleet(view)?.ok_or(SnapshotError::NoFleet)?.id;
-    // Declare directory format 7 unless there are records that require format 8, so that older builds can read the
-    // snapshot.
     let kind = SNAPSHOT_KIND.to_owned();
-    let record_format = if has_format_8_records(view)? { format::V8 } else { format::V7 };
+    // Declare the oldest format that every supported build reads, so that the snapshot is usable after a rollback.
+    let record_format = DIRECTORY_FORMAT_FLOOR;
     let header = Header { kind, format: FILE_FORMAT_VERSION, fleet, record_format, build: build.into(), taken_at };
     let mut sink = HashingWriter { writer, hash: Sha256::new() };
     let file_error = |reason| SnapshotError::File { file: "the snapshot".into(), reason };
@@ -108,17 +107,6 @@ pub fn write(
     sink.write_all(&[END_MARKER]).and_then(|()| sink.write_all(&count.to_be_bytes())).map_err(file_error)?;
     let hash = sink.hash.finalize();
     writer.write_all(&hash).and_then(|()| writer.flush()).map_err(file_error)
-}
-
-fn has_format_8_records(view: &dyn StateReader) -> Result<bool, StoreError> {
-    let mut cursor = view.cursor(keys::META);
-    for prefix in [keys::PROBE_RESULTS_PREFIX, keys::REVOKED_TOKEN_PREFIX].map(str::as_bytes) {
-        cursor.seek(prefix)?;
-        if cursor.entry().is_some_and(|(key, _)| key.starts_with(prefix)) {
-            return Ok(true);
-        }
-    }
-    Ok(false)
 }
 
 fn write_row(writer: &mut dyn Write, family: u8, fields: [&[u8]; 2]) -> io::Result<()> {
@@ -389,7 +377,7 @@ mod tests {
 
         let record_format_field = |format: u8| format!("\"records\":{format}");
         let newer = String::from_utf8_lossy(&bytes).replacen(
-            &record_format_field(format::V7),
+            &record_format_field(DIRECTORY_FORMAT_FLOOR),
             &record_format_field(format::NEWEST + 1),
             1,
         );

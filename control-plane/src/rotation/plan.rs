@@ -237,7 +237,7 @@ fn check_fleet_is_ready(cx: &Context, view: &dyn StateReader, names: &BTreeSet<S
         let advice = match report {
             None => format!("is unreachable; start it, or run `bulkhead host revoke {name}`"),
             Some(report) if report.certificate.is_none() => {
-                "runs an old agent; upgrade its package, and run `systemctl restart bulkhead-host`".to_owned()
+                "cannot read its own certificate; see `journalctl -u bulkhead-host` on it".to_owned()
             }
             Some(_) => continue,
         };

@@ -599,28 +599,19 @@ async fn initial_admin_token_is_listed_until_another_admin_revokes_it() {
 }
 
 #[tokio::test]
-async fn account_is_set_up_identically_in_cells_of_old_and_new_builds() {
-    for is_old_build in [false, true] {
-        let fixture = ControlPlaneFixture::start().await;
-        fixture.fake_cell.lock().is_old_build = is_old_build;
-        let body = json!({ "name": "Ada", "email": "a@example.com", "limits": { "write_requests": 5 }, "quota": { "bytes": 9 } });
-        let (_, created) = fixture.call_api(Method::POST, "/v1/accounts", Some(body)).await;
-        let keys_path = format!("/v1/accounts/{}/keys", created["account_id"].as_str().expect("an id"));
-        let (_, second_key) = fixture.call_api(Method::POST, &keys_path, None).await;
-        fixture
-            .call_api(
-                Method::DELETE,
-                &format!("{keys_path}/{}", created["access_key_id"].as_str().expect("an id")),
-                None,
-            )
-            .await;
+async fn cell_receives_limits_quota_and_keys_of_account() {
+    let fixture = ControlPlaneFixture::start().await;
+    let body =
+        json!({ "name": "Ada", "email": "a@example.com", "limits": { "write_requests": 5 }, "quota": { "bytes": 9 } });
+    let (_, created) = fixture.call_api(Method::POST, "/v1/accounts", Some(body)).await;
+    let keys_path = format!("/v1/accounts/{}/keys", created["account_id"].as_str().expect("an id"));
+    let (_, second_key) = fixture.call_api(Method::POST, &keys_path, None).await;
+    fixture
+        .call_api(Method::DELETE, &format!("{keys_path}/{}", created["access_key_id"].as_str().expect("an id")), None)
+        .await;
 
-        let cell = fixture.fake_cell.lock();
-        let account = cell.accounts.first().expect("it was created");
-        assert_eq!(
-            (cell.limits[account].limits.write_requests, cell.settings[account].quota.bytes),
-            (Some(5), Some(9))
-        );
-        assert_eq!(json!(cell.keys.values().collect::<Vec<_>>()), json!([second_key["secret_access_key"]]));
-    }
+    let cell = fixture.fake_cell.lock();
+    let account = cell.accounts.first().expect("it was created");
+    assert_eq!((cell.limits[account].limits.write_requests, cell.settings[account].quota.bytes), (Some(5), Some(9)));
+    assert_eq!(json!(cell.keys.values().collect::<Vec<_>>()), json!([second_key["secret_access_key"]]));
 }

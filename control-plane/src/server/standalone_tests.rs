@@ -6,7 +6,7 @@ use crate::{
     context::config::HeadroomConfig,
     directory::{
         command::{Command, RecoveryStep, recovery::ImportedCell},
-        format, read,
+        read,
         rules::standalone::NOT_REQUESTED_REASON,
     },
     placement::{controller::HeadroomController, plan::headroom::declared_capacity},
@@ -31,7 +31,6 @@ fn cell_id(name: &str) -> CellId {
 /// Starts a fleet with the ordinary cell `c1`, and adds a standalone cell as a recovery of the directory would.
 async fn start_with_both_cells() -> ControlPlaneFixture {
     let fixture = ControlPlaneFixture::start().await;
-    assert!(fixture.cx.directory.wait_until_format_supported(format::V13).await);
     let cell_dir = fixture.cells_dir().join("standalone");
     std::fs::create_dir_all(&cell_dir).expect("writable");
     std::fs::write(cell_dir.join("admin.token"), ADMIN_TOKEN).expect("writable");

@@ -9,17 +9,20 @@ use axum::{
     routing::{get, post, put},
 };
 use bulkhead_model::{
-    AccessKeyId, AccountId, EffectiveLimits, Epoch, NodeId, Timestamp,
+    AccessKeyId, AccountId, AccountLimits, EffectiveLimits, Epoch, NodeId, Timestamp,
     api::{
         cell::{
             AccessExplanation, AccountDocument, AccountLocks, AccountPurgeStatus, AccountUsage, CellLifecycle,
             CellUsage, ChangeUsers, ClaimOutcome, ExplainAccess, FindLocks, IndexFormatAndDigests, Member, NodeJobs,
-            NodeLoad, NodeStatus, PlaintextSecretKey, PutAccount, PutLimits, PutSettings, ResolveClaim, StoredAccount,
-            StoredBucket, User, UserChangeResult,
+            NodeLoad, NodeStatus, PlaintextSecretKey, ResolveClaim, StoredAccount, StoredBucket, StoredConfiguration,
+            User, UserChangeResult,
         },
+        control_plane::{AccountState, Quota, ResourceAmounts},
+        endpoint::{ENDPOINT_STATUS_PATH, EndpointStatus},
         error::ApiError,
     },
     inventory::{InventoryDigest, InventoryHasher},
+    restrictions::Restrictions,
     tombstone::Tombstone,
 };
 use bulkhead_transfer::{
@@ -30,13 +33,31 @@ use bytes::Bytes;
 use http::StatusCode;
 use std::collections::{BTreeMap, BTreeSet};
 
+/// The limits in the last document of an account.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct ReceivedLimits {
+    pub limits: AccountLimits,
+    pub version: u64,
+}
+
+/// The settings in the last document of an account.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ReceivedSettings {
+    pub quota: Quota,
+    pub suspended: bool,
+    pub purging: bool,
+    pub disabled_keys: Vec<AccessKeyId>,
+    pub reserved: Option<ResourceAmounts>,
+    pub version: u64,
+}
+
 /// State of the simulated cell.
 #[derive(Default)]
 pub struct FakeCell {
     pub accounts: BTreeSet<AccountId>,
     pub keys: BTreeMap<AccessKeyId, String>,
-    pub limits: BTreeMap<AccountId, PutLimits>,
-    pub settings: BTreeMap<AccountId, PutSettings>,
+    pub limits: BTreeMap<AccountId, ReceivedLimits>,
+    pub settings: BTreeMap<AccountId, ReceivedSettings>,
     /// The usage that the cell's node reports in its status.
     pub reported_usage: CellUsage,
     /// The number of bytes that each account stores.
@@ -46,8 +67,7 @@ pub struct FakeCell {
     /// Buckets that exist, by name.
     pub buckets: BTreeSet<String>,
     pub resolve_claim_requests: Vec<ResolveClaim>,
-    /// The cell's tombstones. `None` simulates a build that does not support them.
-    pub tombstones: Option<Vec<Tombstone>>,
+    pub tombstones: Vec<Tombstone>,
     /// The object locks that the cell reports for every account.
     pub locks: AccountLocks,
     pub lifecycle: CellLifecycle,
@@ -68,7 +88,7 @@ pub struct FakeCell {
     pub has_lost_quorum: bool,
     /// The number of failed requests that the cell reports.
     pub failed_requests: u64,
-    /// The accounts and buckets that the cell contains. `None` if its build cannot list them.
+    /// The accounts and buckets that the cell contains. If `None`, the request for their digest fails.
     pub inventory: Option<CellContents>,
     /// How long the cell takes to respond to the next request for a digest (counts and hash) of `inventory`. The delay
     /// is simulated by advancing the clock, which requires a single-threaded runtime.
@@ -82,38 +102,45 @@ pub struct FakeCell {
     pub has_empty_disk: bool,
     /// The format version that the cell reports for its index.
     pub format_version: Option<u8>,
-    /// The cell's public key. `None` if the cell's build does not support tickets for transfer workers.
-    pub public_key: Option<PublicKey>,
+    pub public_key: [u8; 32],
     /// Handles the calls of the transfer protocol, which moves, standbys and backups use. `None` if the cell does not
     /// support them.
     pub transfer_handler: Option<fn(&Call) -> Bytes>,
 }
 
 pub fn routes(cell: SharedFakeCell) -> Router {
-    let account = put(put_account).delete(delete_account).get(show_account);
+    let account = get(show_account).delete(delete_account);
     let key = put(put_key).delete(delete_key);
+    let restrictions = get(async || axum::Json(Restrictions::default())).post(async || StatusCode::NO_CONTENT);
     Router::new()
         .route("/admin/v1/accounts/{account}", account)
         .route("/admin/v1/accounts/{account}/keys/{key}", key)
         .route("/admin/v1/accounts/{account}/document", put(put_account_document))
-        .route("/admin/v1/accounts/{account}/limits", put(put_limits))
         .route("/admin/v1/accounts/{account}/locks", post(find_locks))
         .route("/admin/v1/accounts/{account}/purge", post(purge))
         .route("/admin/v1/accounts/{account}/move", post(handle_transfer_call))
         .route("/admin/v1/accounts/{account}/users", get(users).post(change_users))
         .route("/admin/v1/accounts/{account}/access", post(explain_access))
-        .route("/admin/v1/accounts/{account}/settings", put(put_settings))
+        .route("/admin/v1/accounts/{account}/restrictions", restrictions)
+        .route("/admin/v1/accounts/{account}/custom-keys", get(empty_list))
         .route("/admin/v1/status", axum::routing::get(status))
         .route("/admin/v1/load", axum::routing::get(node_load))
         .route("/admin/v1/lifecycle", axum::routing::get(lifecycle))
         .route("/admin/v1/jobs", axum::routing::get(jobs))
         .route("/admin/v1/replica", get(replica_status))
+        .route(ENDPOINT_STATUS_PATH, get(endpoint_status))
         .route(PUBLIC_KEY_PATH, post(public_key))
         .route("/admin/v1/claims/settle", post(resolve_claim))
         .route("/admin/v1/holdings", get(inventory_digest))
         .route("/admin/v1/holdings/accounts", get(list_inventory_accounts))
         .route("/admin/v1/holdings/buckets", get(list_inventory_buckets))
         .route("/admin/v1/holdings/tombstones", get(tombstones))
+        .route("/admin/v1/holdings/copies", get(empty_list))
+        .route("/admin/v1/holdings/key-ids", get(empty_list))
+        .route("/admin/v1/holdings/restrictions", get(empty_list))
+        .route("/admin/v1/holdings/configuration", get(async || axum::Json(StoredConfiguration::default())))
+        .route("/admin/v1/recovery", get(async || axum::Json(None::<()>)))
+        .route("/admin/v1/recovery/checkpoint", put(async || StatusCode::NO_CONTENT))
         .with_state(cell)
 }
 
@@ -132,14 +159,13 @@ fn apply_change(cell: &SharedFakeCell, change: impl FnOnce(&mut FakeCell)) -> St
 async fn replica_status(State(cell): State<SharedFakeCell>) -> Result<axum::Json<IndexFormatAndDigests>, StatusCode> {
     let cell = cell.lock();
     let error_status = if cell.is_old_build { StatusCode::NOT_FOUND } else { StatusCode::SERVICE_UNAVAILABLE };
-    // Only a cell of format 14 or later has a public key.
-    let format = cell.format_version.or(cell.public_key.map(|_| 14));
+    let format = cell.format_version;
     Ok(axum::Json(IndexFormatAndDigests { format: format.ok_or(error_status)?, digests: BTreeMap::new() }))
 }
 
 async fn public_key(State(cell): State<SharedFakeCell>) -> Result<axum::Json<PublicKey>, StatusCode> {
     let cell = cell.lock();
-    cell.forced_status.map_or(cell.public_key.map(axum::Json).ok_or(StatusCode::NOT_FOUND), Err)
+    cell.forced_status.map_or(Ok(axum::Json(PublicKey(cell.public_key))), Err)
 }
 
 async fn inventory_digest(State(cell): State<SharedFakeCell>) -> Result<axum::Json<InventoryDigest>, StatusCode> {
@@ -238,19 +264,6 @@ async fn lifecycle(State(cell): State<SharedFakeCell>) -> axum::Json<CellLifecyc
     axum::Json(cell.lock().lifecycle.clone())
 }
 
-async fn put_settings(
-    State(cell): State<SharedFakeCell>,
-    Path(account): Path<AccountId>,
-    axum::Json(body): axum::Json<PutSettings>,
-) -> StatusCode {
-    if body.purging && cell.lock().is_old_build {
-        return StatusCode::BAD_REQUEST;
-    }
-    apply_change(&cell, |cell| {
-        cell.settings.insert(account, body);
-    })
-}
-
 async fn status(State(cell): State<SharedFakeCell>) -> axum::Json<NodeStatus> {
     let cell = cell.lock();
     axum::Json(NodeStatus {
@@ -274,6 +287,21 @@ async fn status(State(cell): State<SharedFakeCell>) -> axum::Json<NodeStatus> {
         fleet: None,
         region: None,
         s3_address: None,
+    })
+}
+
+/// Returns the status of an endpoint that has no listeners.
+async fn endpoint_status() -> axum::Json<EndpointStatus> {
+    axum::Json(EndpointStatus {
+        cell: "c1".parse().expect("a valid name"),
+        node: NodeId(1),
+        http: None,
+        https: None,
+        certificate_names: None,
+        redirects_to_https: false,
+        ready: true,
+        problem: None,
+        relay_problem: None,
     })
 }
 
@@ -314,36 +342,23 @@ async fn put_account_document(
     Path(account): Path<AccountId>,
     axum::Json(document): axum::Json<AccountDocument>,
 ) -> StatusCode {
-    if cell.lock().is_old_build {
-        return StatusCode::NOT_FOUND;
-    }
+    let limits = ReceivedLimits { limits: document.limits, version: document.version.limits };
+    let purging = document.state == AccountState::Purging;
+    let settings = ReceivedSettings {
+        quota: document.quota,
+        suspended: document.is_suspended() && !purging,
+        purging,
+        disabled_keys: document.disabled_keys.clone(),
+        reserved: Some(document.reserved),
+        version: document.version.settings,
+    };
 
     apply_change(&cell, |cell| {
         cell.accounts.insert(account);
-        cell.limits.extend((document.version.limits > 0).then(|| (account, document.to_put_limits())));
-        cell.settings.extend((document.version.settings > 0).then(|| (account, document.to_put_settings())));
+        cell.limits.extend((limits.version > 0).then_some((account, limits)));
+        cell.settings.extend((settings.version > 0).then_some((account, settings)));
         cell.keys.retain(|key, _| !document.deleted_keys.contains(key));
         cell.keys.extend(document.new_key.map(|key| (key.id, key.secret.secret_access_key)));
-    })
-}
-
-async fn put_account(
-    State(cell): State<SharedFakeCell>,
-    Path(account): Path<AccountId>,
-    axum::Json(_): axum::Json<PutAccount>,
-) -> StatusCode {
-    apply_change(&cell, |cell| {
-        cell.accounts.insert(account);
-    })
-}
-
-async fn put_limits(
-    State(cell): State<SharedFakeCell>,
-    Path(account): Path<AccountId>,
-    axum::Json(body): axum::Json<PutLimits>,
-) -> StatusCode {
-    apply_change(&cell, |cell| {
-        cell.limits.insert(account, body);
     })
 }
 
@@ -370,12 +385,12 @@ async fn delete_key(State(cell): State<SharedFakeCell>, Path((_, key)): Path<(Ac
     })
 }
 
-async fn tombstones(
-    State(cell): State<SharedFakeCell>,
-    uri: http::Uri,
-) -> Result<axum::Json<Vec<Tombstone>>, StatusCode> {
-    let tombstones = cell.lock().tombstones.clone().ok_or(StatusCode::NOT_FOUND)?;
-    Ok(axum::Json(if uri.query().is_none() { tombstones } else { Vec::new() }))
+async fn tombstones(State(cell): State<SharedFakeCell>, uri: http::Uri) -> axum::Json<Vec<Tombstone>> {
+    axum::Json(if uri.query().is_none() { cell.lock().tombstones.clone() } else { Vec::new() })
+}
+
+async fn empty_list() -> axum::Json<Vec<()>> {
+    axum::Json(Vec::new())
 }
 
 async fn resolve_claim(

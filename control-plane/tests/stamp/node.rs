@@ -5,11 +5,12 @@ use axum::{
     Json, Router,
     extract::State,
     http::StatusCode,
-    routing::{get, post, put},
+    routing::{delete, get, post, put},
 };
 use bulkhead_model::{
     Az, CellId, NodeId,
     api::cell::{CellUsage, ClaimOutcome, NodeLoad, NodeStatus},
+    restrictions::Restrictions,
 };
 use bulkhead_service::{Env, build};
 use serde::Deserialize;
@@ -64,7 +65,13 @@ async fn serve(listener: tokio::net::TcpListener, config: Config) -> anyhow::Res
         .route("/admin/v1/form", post(form_group))
         .route("/admin/v1/load", get(node_load))
         // Accept every change to an account, and report that every claimed bucket exists.
-        .route("/admin/v1/accounts/{*what}", put(no_content).delete(no_content))
+        .route("/admin/v1/accounts/{account}", delete(no_content))
+        .route("/admin/v1/accounts/{account}/document", put(no_content))
+        .route("/admin/v1/accounts/{account}/keys/{key}", put(no_content).delete(no_content))
+        .route("/admin/v1/accounts/{account}/restrictions", get(Json(Restrictions::default())).post(no_content))
+        .route("/admin/v1/holdings/{list}", get("[]"))
+        .route("/admin/v1/recovery", get("null"))
+        .route("/admin/v1/recovery/checkpoint", put(no_content))
         .route("/admin/v1/claims/settle", post(async || Json(ClaimOutcome::BucketExists)))
         .with_state(config);
 

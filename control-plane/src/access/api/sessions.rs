@@ -4,10 +4,7 @@
 use crate::{
     accounts::command::MergeRestrictions,
     context::Context,
-    directory::{
-        format::{V12, V13},
-        read,
-    },
+    directory::read,
     http::{
         access::{Authenticator, bearer_token},
         error::HttpError,
@@ -42,12 +39,6 @@ pub async fn create(
         Some(id_token) => authenticator.tokens.sessions.issue_for_id_token(&id_token, deadline).await?,
     };
 
-    // Sessions require version 12 of the directory's data format, because control plane nodes of an older build would
-    // reject them.
-    if !cx.directory.wait_until_format_supported(V12).await {
-        return Err(HttpError::unavailable("sessions are not available until all control plane nodes are upgraded"));
-    }
-
     tracing::info!(who = session.name, role = %session.role, "an operator signed in");
     Ok((StatusCode::CREATED, Json(session)))
 }
@@ -67,9 +58,6 @@ pub(super) async fn revoke(
     restriction: Restriction,
     max_revoked: usize,
 ) -> Result<StatusCode, HttpError> {
-    if !cx.directory.wait_until_format_supported(V13).await {
-        return Err(HttpError::unavailable("sessions cannot be revoked until the upgrade is finished"));
-    }
     let now = cx.env.clock.wall_time();
     if read::restrictions(&cx.directory.linearizable_view().await?, None)?.revoked_session_count(now) >= max_revoked {
         return Err(HttpError::conflict(format!("at most {max_revoked} sessions can be revoked in eight days")));

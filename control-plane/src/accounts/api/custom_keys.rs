@@ -6,7 +6,7 @@ use crate::{
     accounts::plan::{key_claims::KeyClaims, restrictions},
     cell_client::CellError,
     context::Context,
-    directory::{command::Rejection, format, read},
+    directory::{command::Rejection, read},
     http::{
         error::{ApiResult, HttpError},
         extract::JsonBody,
@@ -47,21 +47,9 @@ pub async fn set(
     Path(account): Path<String>,
     JsonBody(request): JsonBody<SetKey>,
 ) -> ApiResult<SavedKey> {
-    check_request(&cx, &request).await?;
+    request.validate().map_err(HttpError::bad_request)?;
     let (account, cell) = resolve_account_cell(&cx, &account).await?;
     Ok(Json(set_in_cell(&cx, account, &cell, request).await?))
-}
-
-pub async fn check_request(cx: &Context, request: &SetKey) -> Result<(), HttpError> {
-    request.validate().map_err(HttpError::bad_request)?;
-    require_format(cx).await
-}
-
-async fn require_format(cx: &Context) -> Result<(), HttpError> {
-    if cx.directory.wait_until_format_supported(format::V13).await {
-        return Ok(());
-    }
-    Err(HttpError::unprocessable("a control plane node runs a build without custom keys; finish the upgrade first"))
 }
 
 pub async fn set_in_cell(
@@ -150,7 +138,6 @@ pub async fn claim(
         return Err(HttpError::bad_request(format!("the access key id {id} has a form that is reserved")));
     }
     crate::http::machines::require_account(&cx.directory, account).await?;
-    require_format(&cx).await?;
 
     // While the directory is on hold, it may lack claims. An account can still change the keys that it has claimed.
     let key_claims = KeyClaims::new(&cx);

@@ -72,11 +72,11 @@ pub async fn undelete(State(cx): State<Context>, PathId(id): PathId<AccountId>) 
 #[expect(clippy::disallowed_methods, reason = "the `json!` macro calls `unwrap`")]
 mod tests {
     use super::*;
-    use crate::{accounts::controller::purge::Purger, testing::ControlPlaneFixture};
-    use bulkhead_model::{
-        AccessKeyId,
-        api::cell::{AccountPurgeStatus, PutSettings},
+    use crate::{
+        accounts::controller::purge::Purger,
+        testing::{ControlPlaneFixture, cell::ReceivedSettings},
     };
+    use bulkhead_model::api::cell::AccountPurgeStatus;
     use http::{Method, StatusCode};
     use serde_json::{Value, json};
     use std::time::Duration;
@@ -106,7 +106,7 @@ mod tests {
     }
 
     /// Returns the settings that were last sent to the cell.
-    fn last_sent_settings(fixture: &ControlPlaneFixture, account: AccountId) -> PutSettings {
+    fn last_sent_settings(fixture: &ControlPlaneFixture, account: AccountId) -> ReceivedSettings {
         fixture.fake_cell.lock().settings.get(&account).cloned().expect("the cell received the settings")
     }
 
@@ -179,13 +179,13 @@ mod tests {
         run_purge_controller(&fixture).await;
         assert_eq!(account_state(&fixture, account).await, "purging");
 
-        let PutSettings { suspended, purging, disabled_keys, .. } = last_sent_settings(&fixture, account);
+        let ReceivedSettings { suspended, purging, disabled_keys, .. } = last_sent_settings(&fixture, account);
         assert_eq!((suspended, purging, disabled_keys.len()), (false, true, 1));
         assert_eq!(post_account_action(&fixture, account, "restore").await.0, StatusCode::CONFLICT);
     }
 
     #[tokio::test]
-    async fn cell_purges_account_itself_without_a_purge_access_key() {
+    async fn purge_records_the_progress_of_the_cell() {
         let (fixture, account) = fixture_with_account().await;
         let purge_progress = |deleted, buckets, locked| {
             Some(AccountPurgeStatus {
@@ -207,7 +207,6 @@ mod tests {
         fixture.fake_cell.lock().purge_status = purge_progress(6, 0, 0);
         run_purge_controller(&fixture).await;
         assert_eq!(account_state(&fixture, account).await, Value::Null, "the account must be deleted");
-        assert!(!fixture.fake_cell.lock().keys.contains_key(&AccessKeyId::for_purge(account)));
 
         let path = format!("/v1/operations/{}", operation["id"]);
         let (_, operation_details) = fixture.call_api(Method::GET, &path, None).await;
@@ -241,22 +240,21 @@ mod tests {
         assert!(operation_details.to_string().contains("legal hold"), "{operation_details}");
 
         post_account_action(&fixture, account, "resume").await;
-        let PutSettings { suspended, purging, disabled_keys, .. } = last_sent_settings(&fixture, account);
+        let ReceivedSettings { suspended, purging, disabled_keys, .. } = last_sent_settings(&fixture, account);
         assert_eq!((suspended, purging, disabled_keys.len()), (false, false, 0));
     }
 
     #[tokio::test]
-    async fn immediate_purge_skips_undelete_window_and_supports_older_cells() {
+    async fn immediate_purge_skips_undelete_window() {
         let (fixture, account) = fixture_with_account().await;
-        fixture.fake_cell.lock().is_old_build = true;
         post_account_action(&fixture, account, "purge").await;
 
         let (status, operation) = post_account_action(&fixture, account, "purge?now=true").await;
         assert_eq!((status, &operation["state"]), (StatusCode::ACCEPTED, &json!("running")), "{operation}");
         run_purge_controller(&fixture).await;
 
-        let PutSettings { suspended, purging, disabled_keys, .. } = last_sent_settings(&fixture, account);
-        assert_eq!((suspended, purging, disabled_keys.len()), (false, false, 1));
+        let ReceivedSettings { suspended, purging, disabled_keys, .. } = last_sent_settings(&fixture, account);
+        assert_eq!((suspended, purging, disabled_keys.len()), (false, true, 1));
         assert_eq!(post_account_action(&fixture, account, "purge?soon=true").await.0, StatusCode::BAD_REQUEST);
     }
 }

@@ -10,7 +10,7 @@ use crate::{
     directory::{
         caller,
         command::{Command, Rejection},
-        format, read,
+        read,
     },
     http::{
         error::{ApiResult, HttpError},
@@ -131,9 +131,8 @@ async fn apply_user_change(cx: &Context, account: &str, change: UserChange) -> R
 /// Adds an audit log entry for a change that a cell has made. A failure is only logged, because returning an error
 /// could discard the only copy of a new secret access key.
 pub async fn record_audit_entry(cx: &Context, action: &str, target: String) {
-    if cx.directory.raft_replica().format_version() >= format::V8
-        && let Err(error) =
-            cx.directory.propose(Command::RecordAuditEntry { action: action.into(), target: target.clone() }).await
+    if let Err(error) =
+        cx.directory.propose(Command::RecordAuditEntry { action: action.into(), target: target.clone() }).await
     {
         tracing::error!(what = action, target, %error, "this change may be missing from the audit log");
     }
@@ -156,7 +155,7 @@ pub async fn resolve_account_cell(cx: &Context, account: &str) -> Result<(Accoun
 /// request.
 pub fn cell_error_to_http(error: CellError) -> HttpError {
     match error {
-        // A node that does not support the call responds without an error code.
+        // A node of an earlier release that lacks the route responds without an error code.
         CellError::Rejected { cell, status: StatusCode::NOT_FOUND, code, .. } if code == UNKNOWN_ERROR_CODE => {
             HttpError::conflict(format!(
                 "cell {cell} runs a build that does not support this request; upgrade the cell first"

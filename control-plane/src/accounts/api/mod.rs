@@ -26,7 +26,7 @@ use crate::{
     context::Context,
     directory::{
         command::{Command, Proposal, Rejection},
-        format, read, record,
+        read, record,
         rules::account,
     },
     http::{
@@ -103,7 +103,7 @@ pub async fn create(
         if key.user.is_some() || key.dry_run {
             return Err(HttpError::bad_request("the key of a new account can have neither `user` nor `dry_run`"));
         }
-        custom_keys::check_request(&cx, key).await?;
+        key.validate().map_err(HttpError::bad_request)?;
     }
     cx.require_directory_not_on_hold().await?;
 
@@ -219,15 +219,7 @@ pub async fn set_limits(
     JsonBody(limits): JsonBody<AccountLimits>,
 ) -> ApiResult<Account> {
     limits.validate()?;
-    let command = if cx.directory.wait_until_format_supported(format::V7).await {
-        Command::SetLimitsWithoutReserving { account: id, limits }
-    } else {
-        // Some control plane node runs an older build, so use the older command. Throttling a noisy tenant must not
-        // have to wait for that node's upgrade.
-        Command::SetLimits { account: id, limits }
-    };
-
-    apply_change(cx, id, command).await
+    apply_change(cx, id, Command::SetLimitsWithoutReserving { account: id, limits }).await
 }
 
 /// Replaces the quota of an account. As with limits, the quota is recorded before it is sent to the cell.

@@ -22,10 +22,5 @@ pub async fn resolve_ids(
 ) -> ApiResult<BTreeMap<String, String>> {
     cx.require_directory_not_on_hold().await?;
     let cell = read::account(&cx.directory.linearizable_view().await?, id)?.ok_or(Rejection::NoSuchAccount(id))?.cell;
-    match cx.cell_admin.call_account_api(&cell, id, (Method::POST, "principals"), Some(&arns)).await {
-        Err(CellError::Rejected { status: StatusCode::NOT_FOUND, .. }) => {
-            Err(HttpError::not_found(format!("cell {cell} runs a build without this call")))
-        }
-        result => Ok(Json(result?)),
-    }
+    Ok(Json(cx.cell_admin.call_account_api(&cell, id, (Method::POST, "principals"), Some(&arns)).await?))
 }

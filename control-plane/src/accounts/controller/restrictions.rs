@@ -7,7 +7,7 @@ use crate::{
         Context,
         per_cell_controller::{CellSteps, PerCellController},
     },
-    directory::{DirectoryError, format::V13, keys::PendingItem, read},
+    directory::{DirectoryError, keys::PendingItem, read},
 };
 use bulkhead_model::{AccountId, CellId, restrictions::Restrictions};
 use futures::FutureExt as _;
@@ -71,7 +71,7 @@ impl PerCellController for RestrictionCollector {
 
         let mut steps = CellSteps::new();
         let mut undelivered = self.accounts_with_undelivered_restrictions()?;
-        for cell in cells.keys().filter(|_| self.cx.directory.raft_replica().format_version() >= V13) {
+        for cell in cells.keys() {
             let Some(report) = self.cx.cell_monitor.recent_report(cell) else { continue };
             let Some(accounts_needing_action) = report.accounts_needing_action() else { continue };
             let accounts = [

@@ -196,7 +196,7 @@ async fn pending_claim_of_a_deleted_bucket_is_released_with_its_tombstone() {
 
     let deleted_bucket = DeletedResource::Bucket { name: "deleted".into(), claim: ClaimId(1) };
     fixture.fake_cell.lock().tombstones =
-        Some(vec![Tombstone { account: account(), resource: deleted_bucket, epoch: Epoch(1) }]);
+        vec![Tombstone { account: account(), resource: deleted_bucket, epoch: Epoch(1) }];
     fixture.advance_clock(PENDING_CLAIM_TIMEOUT);
     run_claim_controller(&fixture).await;
 

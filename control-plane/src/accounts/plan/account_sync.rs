@@ -6,7 +6,6 @@ use crate::{
     directory::{
         Directory, DirectoryError,
         command::{Command, DisasterRecoveryCommand},
-        format,
         keys::PendingItem,
         read,
         record::{Account, KeyState},
@@ -82,7 +81,6 @@ async fn delete_account_in_cell(
     let mut outcome = cell_admin.delete_account(cell, account).await;
     if let Err(CellError::Rejected { code, reason, .. }) = &mut outcome
         && code == "has_messages"
-        && directory.raft_replica().format_version() >= format::V12
     {
         directory.propose(DisasterRecoveryCommand::CancelDeletion { account }).await?;
         reason.push_str(", so it is suspended instead of deleted; resume it and empty its queues, or add --purge");
@@ -100,8 +98,7 @@ pub(crate) fn account_document(
     let mut deleted_keys = Vec::new();
     for id in &record.keys {
         let Some(key) = read::access_key(view, id)? else { continue };
-        // While an account is purged, all its keys are disabled. The key that the control plane uses for the purge is
-        // not in `record.keys`, so it stays enabled.
+        // While an account is purged, all its keys are disabled.
         if key.disabled || record.state == AccountState::Purging {
             disabled_keys.push(id.clone());
         }

@@ -7,7 +7,7 @@ use crate::{
     accounts::command::MergeRestrictions,
     cell_client::{CellAdminClient, CellError},
     context::Context,
-    directory::{Directory, DirectoryError, format::V13, read},
+    directory::{Directory, DirectoryError, read},
 };
 use bulkhead_model::{
     AccountId, CellId, Epoch, Timestamp,
@@ -31,7 +31,7 @@ pub async fn merge_into_directory(
     // Propose the merge even if there are no new entries, because the account's record may have been recovered from an
     // older state.
     let merged = stored.merge(incoming);
-    if !merged.is_empty() && directory.raft_replica().format_version() >= V13 {
+    if !merged.is_empty() {
         let restrictions = incoming.newer_than(&stored);
         let must_send_to_cell = if is_from_current_cell { merged != *incoming } else { !restrictions.is_empty() };
         directory.propose(MergeRestrictions { account: Some(account), restrictions, must_send_to_cell }).await?;
@@ -141,7 +141,7 @@ pub async fn import_from_cell(
     let record = read::account(&directory.linearizable_view().await?, account).map_err(DirectoryError::from)?;
     if let Some(record) = record.filter(|record| record.cell != *cell && !merged.is_empty()) {
         cell_admin.merge_restrictions(&record.cell, account, &merged).await?;
-        // Check that the account's cell has stored them, which it cannot do during a move or before it is upgraded. If
+        // Check that the account's cell has stored them, which it cannot do during a move. If
         // it has not, skip the acknowledgement below, so that `cell` reports them again later.
         let current_cell_restrictions = cell_admin.restrictions(&record.cell, account).await?;
         if !merged.newer_than(&current_cell_restrictions).is_empty() {
@@ -157,10 +157,7 @@ pub async fn import_from_cell(
     }
 
     // Sending the merged set back acknowledges to `cell` that the directory has stored its restrictions.
-    if directory.raft_replica().format_version() >= V13 {
-        cell_admin.merge_restrictions(cell, account, &merged).await?;
-    }
-    Ok(())
+    cell_admin.merge_restrictions(cell, account, &merged).await
 }
 
 /// Prepares to restore objects from the bucket `source` into `destination`. The backed-up objects may have outdated
@@ -215,12 +212,10 @@ pub async fn record_loss(
     LostChanges { since, cell, feed_position: position }: LostChanges,
     now: Timestamp,
 ) -> Result<(), DirectoryError> {
-    if directory.raft_replica().format_version() >= V13 {
-        let mut restrictions = Restrictions::default();
-        restrictions.impose(Restriction::LostReplicas(since), now);
-        restrictions.impose(Restriction::LostChanges { cell, position }, now);
-        directory.propose(MergeRestrictions { account: Some(account), restrictions, must_send_to_cell: false }).await?;
-    }
+    let mut restrictions = Restrictions::default();
+    restrictions.impose(Restriction::LostReplicas(since), now);
+    restrictions.impose(Restriction::LostChanges { cell, position }, now);
+    directory.propose(MergeRestrictions { account: Some(account), restrictions, must_send_to_cell: false }).await?;
     Ok(())
 }
 

@@ -9,7 +9,7 @@ use crate::{
         Context,
         per_cell_controller::{CellSteps, PerCellController},
     },
-    directory::{DirectoryError, format::V13, read, rules::cell},
+    directory::{DirectoryError, read, rules::cell},
     limits::FRESHNESS_MARKER_INTERVAL_PER_CELL,
 };
 use bulkhead_model::{CellId, Timestamp, api::cell::FreshnessMarker};
@@ -112,10 +112,7 @@ pub(super) async fn write_freshness_marker(cx: &Context, cell: &CellId) -> Resul
         read::last_freshness_marker_at(&cx.directory.local_view(), cell).map_err(DirectoryError::from)?;
     let at = cx.env.clock.wall_time().max(Timestamp(previous_marker_at.0 + 1));
 
-    if cx.directory.raft_replica().format_version() >= V13
-        && cx.cell_admin.write_freshness_marker(cell, &FreshnessMarker { previous: previous_marker_at, at }).await?
-    {
-        cx.directory.propose(RecordFreshnessMarker { cell: cell.clone(), created, at }).await?;
-    }
+    cx.cell_admin.write_freshness_marker(cell, &FreshnessMarker { previous: previous_marker_at, at }).await?;
+    cx.directory.propose(RecordFreshnessMarker { cell: cell.clone(), created, at }).await?;
     Ok(())
 }

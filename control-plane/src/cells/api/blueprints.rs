@@ -4,7 +4,7 @@ use super::read_cell_record;
 use crate::{
     cells::endpoints::CellBlueprint,
     context::Context,
-    directory::{command::Command, format::V12, read, record::placement::CellPurpose},
+    directory::{command::Command, read, record::placement::CellPurpose},
     http::{
         error::{ApiResult, HttpError},
         extract::PathId,
@@ -97,7 +97,7 @@ async fn find(cx: &Context, cell: &CellId, name: &str, text: Option<&str>) -> Re
             return Err(HttpError::bad_request(format!("the blueprint is named {}, not {name}", submitted.name)));
         }
         (None, Some(submitted)) => {
-            check_new_blueprint(cx, &submitted).await?;
+            submitted.check_feasible().map_err(HttpError::bad_request)?;
             return Ok(ResolvedBlueprint { blueprint: submitted, must_be_stored: true });
         }
         (None, None) => {}
@@ -109,20 +109,8 @@ async fn find(cx: &Context, cell: &CellId, name: &str, text: Option<&str>) -> Re
         other => HttpError::bad_request(other),
     })?;
 
-    check_new_blueprint(cx, &from_file).await?;
+    from_file.check_feasible().map_err(HttpError::bad_request)?;
     Ok(ResolvedBlueprint { blueprint: from_file, must_be_stored: false })
-}
-
-/// Checks a blueprint that no cell uses yet.
-async fn check_new_blueprint(cx: &Context, blueprint: &Blueprint) -> Result<(), HttpError> {
-    blueprint.check_feasible().map_err(HttpError::bad_request)?;
-    if blueprint.requires_directory_format_12() && !cx.directory.wait_until_format_supported(V12).await {
-        return Err(HttpError::unavailable(format!(
-            "blueprint {} uses keys that older builds cannot read; finish upgrading the control plane first",
-            blueprint.name
-        )));
-    }
-    Ok(())
 }
 
 /// Fails if the fleet runs on hosts that have no room for the new cell. An existing cell is not checked, because its

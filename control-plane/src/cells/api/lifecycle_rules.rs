@@ -14,13 +14,7 @@ use http::StatusCode;
 
 pub async fn show(State(cx): State<Context>, PathId(id): PathId<CellId>) -> ApiResult<CellLifecycle> {
     super::read_cell_record(&cx, &id).await?;
-    match cx.cell_admin.lifecycle_rule_results(&id).await {
-        Ok(report) => Ok(Json(report)),
-        Err(CellError::Rejected { status: StatusCode::NOT_FOUND, .. }) => Err(HttpError::conflict(format!(
-            "cell {id} runs a build that does not support lifecycle rules; upgrade the cell first"
-        ))),
-        Err(error) => Err(error.into()),
-    }
+    Ok(Json(cx.cell_admin.lifecycle_rule_results(&id).await?))
 }
 
 #[cfg(test)]

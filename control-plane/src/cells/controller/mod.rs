@@ -482,7 +482,6 @@ impl CellController {
                          including {account}); add them with `bulkhead control-plane recover --from-cells`"
                     ))
                 }
-                Err(CellError::Rejected { status: StatusCode::NOT_FOUND, .. }) => None,
                 // The node passed this check before it was told to stop.
                 Err(_) if self.provisioner.is_removing_node(id, node.node) => None,
                 Err(error) => Some(format!("cannot list the accounts on node {id}-{}: {error}", node.node)),

@@ -8,7 +8,6 @@ use crate::{
     directory::{
         caller::{self, Caller},
         command::hosts::HostCommand,
-        format,
         read::hosts::revoked_keys,
         record::hosts::{HostRecord, MaintenanceState},
     },
@@ -127,11 +126,7 @@ async fn enrol(State(cx): State<Context>, JsonBody(request): JsonBody<EnrolReque
 
     let caller = Caller { name: format!("{}{name}", crate::http::access::HOST_CALLER_PREFIX), role: Role::ReadOnly };
     let record = Box::new(record);
-    let command = match cx.directory.raft_replica().format_version() >= format::V12 {
-        true => HostCommand::EnrolHostV12 { invitation_digest, name, record },
-        false => HostCommand::EnrolHost { invitation_digest, name, record },
-    };
-
+    let command = HostCommand::EnrolHostV12 { invitation_digest, name, record };
     caller::run_as(caller, cx.directory.propose(command)).await?;
     Ok(Json(enrol_response))
 }

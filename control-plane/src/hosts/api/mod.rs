@@ -12,7 +12,7 @@ use crate::{
     directory::{
         caller,
         command::{Rejection, hosts::HostCommand},
-        format, read,
+        read,
         record::hosts::MaintenanceState,
     },
     hosts::endpoints::{InviteRequest, ReplaceHostRequest},
@@ -42,8 +42,6 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     time::Duration,
 };
-
-const WORKERS_NEED_UPGRADE: &str = "transfer workers require a finished upgrade; see `bulkhead rollout status`";
 
 pub fn routes(routes: Routes) -> Routes {
     routes
@@ -105,16 +103,9 @@ async fn invite(
         )));
     }
 
-    let has_workers = cx.directory.raft_replica().format_version() >= format::V12;
-    if worker.is_some() && !has_workers {
-        return Err(HttpError::conflict(WORKERS_NEED_UPGRADE));
-    }
-
-    create_invitation(&cx, lifetime_seconds, |invitation_digest| match has_workers {
-        true => HostCommand::InviteHostV12 { invitation_digest, az, roles, lifetime_seconds, worker },
-        false => HostCommand::InviteHost { invitation_digest, az, roles, lifetime_seconds },
-    })
-    .await
+    let command =
+        |invitation_digest| HostCommand::InviteHostV12 { invitation_digest, az, roles, lifetime_seconds, worker };
+    create_invitation(&cx, lifetime_seconds, command).await
 }
 
 async fn replace(
@@ -124,20 +115,10 @@ async fn replace(
 ) -> Result<(StatusCode, Json<InviteResponse>), HttpError> {
     let name: HostName = extract::parse_id(&name)?;
     require_host_provisioner(&cx)?;
-    require_format_13(&cx, "replacing a host")?;
     cx.require_directory_verified().await?;
 
     let command = |invitation_digest| HostCommand::InviteReplacement { invitation_digest, name, lifetime_seconds };
     create_invitation(&cx, lifetime_seconds, command).await
-}
-
-fn require_format_13(cx: &Context, action: &str) -> Result<(), HttpError> {
-    match cx.directory.raft_replica().format_version() >= format::V13 {
-        true => Ok(()),
-        false => {
-            Err(HttpError::conflict(format!("{action} requires a finished upgrade; see `bulkhead rollout status`")))
-        }
-    }
 }
 
 /// Returns the highest node id in the control plane's Raft group.

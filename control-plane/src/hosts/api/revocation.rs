@@ -1,6 +1,6 @@
 //! The handlers that revoke a host, or a machine that Terraform created.
 
-use super::{propose, require_format_13, require_host_provisioner, show, supervisors::require_supervisors};
+use super::{propose, require_host_provisioner, show, supervisors::require_supervisors};
 use crate::{
     cells::{plan::fetch_chunk_reports, rules::disks::can_stop_az},
     context::Context,
@@ -45,7 +45,6 @@ pub(super) async fn revoke(
 ) -> ApiResult<Host> {
     let name = extract::parse_id(&raw_name)?;
     require_host_provisioner(&cx)?;
-    require_format_13(&cx, "revoking a host")?;
     if !force {
         check_cells_can_do_without(&cx, &name).await?;
     }
@@ -113,7 +112,6 @@ pub(super) async fn revoke_machine(
 ) -> Result<StatusCode, HttpError> {
     let address = parse_address(&raw_address)?;
     require_supervisors(&cx)?;
-    require_format_13(&cx, "revoking a machine")?;
 
     let cells = read::cells(&cx.directory.linearizable_view().await?)?;
     for (id, cell) in cells.iter().filter(|(_, cell)| !force && is_in_service(cell)) {

@@ -1,6 +1,6 @@
 //! The handlers of `/v1/hosts/{host}/roles`, which add a role to a host or remove one.
 
-use super::{highest_member_id, propose, require_format_13, require_host_provisioner, show};
+use super::{highest_member_id, propose, require_host_provisioner, show};
 use crate::{
     context::Context,
     directory::{
@@ -46,7 +46,6 @@ pub(super) async fn remove(State(cx): State<Context>, Path((name, role)): Path<(
 async fn observe_hosts(cx: &Context, name: &str) -> Result<(ObservedHost, Vec<ObservedHost>), HttpError> {
     let name: HostName = extract::parse_id(name)?;
     let host_provisioner = require_host_provisioner(cx)?;
-    require_format_13(cx, "changing a host's roles")?;
     cx.require_directory_verified().await?;
     if !host_provisioner.reports.has_waited_for_first_reports() {
         return Err(HttpError::unavailable("the control plane has just started; try again in a few seconds"));

@@ -2,7 +2,7 @@
 
 use crate::{
     context::Context,
-    directory::{caller, format},
+    directory::caller,
     http::{
         access::WORKER_CALLER,
         error::{ApiResult, HttpError},
@@ -43,12 +43,6 @@ pub async fn report(
         SupervisedServer::Worker { .. } => Role::Worker,
     };
     machines::require_role(&process)?;
-
-    // Until the fleet has finished upgrading to directory format 12, the worker could be told to run a build that does
-    // not support the worker role.
-    if is_worker && cx.directory.raft_replica().format_version() < format::V12 {
-        return Err(HttpError::conflict(super::WORKERS_NEED_UPGRADE));
-    }
 
     let supervisors = require_supervisors(&cx)?;
     supervisors.record_report(report);

@@ -100,8 +100,8 @@ impl ObservedReplacement {
             )));
         }
 
-        // Once the host is removed, its agent deletes nothing. An older agent never does.
-        let report = self.old.report.as_ref().filter(|report| report.agent_build.is_some())?;
+        // Once the host is removed, its agent deletes nothing.
+        let report = self.old.report.as_ref()?;
         report.process(CONTROL_PLANE_PROCESS).map(|_| wait_for("its control plane node to be deleted"))
     }
 

@@ -78,12 +78,6 @@ fn agent_rejection_reason(host: &ObservedHost, role: HostRole) -> Option<String>
     if host.record.is_standalone() {
         return Some(super::standalone::unsupported_change_reason(name));
     }
-    if host.report.as_ref().is_some_and(|report| report.agent_build.is_none()) {
-        return Some(format!(
-            "the agent of host {name} is too old to change roles; upgrade its package and run `sudo systemctl restart \
-             bulkhead-host` on it"
-        ));
-    }
 
     // A drained host does not report its stopped control plane node, and would not delete that node's data.
     let is_drained =

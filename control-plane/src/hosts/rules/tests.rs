@@ -117,9 +117,6 @@ fn control_plane_role_changes_only_if_the_reports_allow_it() {
 
     host.report.as_mut().expect("reporting").processes.clear();
     assert_eq!(addition_rejection_reason(&host, role), None);
-
-    host.report.as_mut().expect("reporting").agent_build = None;
-    assert!(addition_rejection_reason(&host, role).is_some_and(|reason| reason.contains("too old")));
 }
 
 /// Returns the steps for the dead host 1, which has node c1-1 and whose control plane node has been replaced.

@@ -9,7 +9,6 @@ pub mod usage;
 use super::{endpoints, plan};
 use crate::{
     context::Context,
-    directory::format::V13,
     http::{error::ApiResult, routes::Routes},
 };
 use axum::{Json, extract::State};
@@ -27,13 +26,5 @@ pub fn routes(routes: Routes) -> Routes {
 }
 
 pub async fn get_health(State(cx): State<Context>) -> ApiResult<HealthReport> {
-    let mut health = plan::check_health(&cx).await?;
-    // Until the upgrade is finished, the client may be an older build, which rejects a kind that it does not know.
-    if cx.directory.raft_replica().format_version() < V13 {
-        for problem in &mut health.problems {
-            problem.kind = problem.kind.for_older_builds();
-        }
-    }
-
-    Ok(Json(health))
+    Ok(Json(plan::check_health(&cx).await?))
 }

@@ -14,7 +14,7 @@ use crate::{
             Command,
             probes::{ProbeCounts, ProbeResults},
         },
-        format, read,
+        read,
         record::Cell,
         rules::cell,
     },
@@ -56,9 +56,7 @@ impl TaskPool for ProbeController {
     type Error = DirectoryError;
 
     fn due_work(&mut self, cx: &Context, running: &BTreeSet<CellId>) -> Result<Vec<CellId>, DirectoryError> {
-        if cx.process_reports.router_s3_addresses().is_empty()
-            || cx.directory.raft_replica().format_version() < format::V8
-        {
+        if cx.process_reports.router_s3_addresses().is_empty() {
             return Ok(Vec::new());
         }
         let cells = cx.directory.local_cells()?;
@@ -182,8 +180,6 @@ impl Prober {
                 };
                 router_outcomes.into_iter().flatten().chain(endpoint_outcomes).chain(extra_probe_outcome).collect()
             }
-            // The cell runs an older build that does not support probes.
-            Err(CellError::Rejected { status: StatusCode::NOT_FOUND, .. }) => return,
             Err(error) => {
                 (0..routers.len() * OPERATION_NAMES.len()).map(|_| ProbeOutcome::Failed(error.to_string())).collect()
             }
@@ -289,10 +285,9 @@ impl Prober {
         let still_failing = count(|outcome| matches!(outcome, ProbeOutcome::StillFailing(_)));
 
         // A `StillFailing` outcome is normally stored only as a description (`symptom`), without increasing the count
-        // of failed requests. The directory treats such a result as a failure only in directory format 12 or later, and
-        // only if the result has no slow requests. In all other cases, count the outcome as an ordinary failed request.
-        let can_omit_still_failing = slow + self.unrecorded_results.counts.slow == 0
-            && self.cx.directory.raft_replica().format_version() >= format::V12;
+        // of failed requests. The directory treats such a result as a failure only if it has no slow requests.
+        // Otherwise, count the outcome as an ordinary failed request.
+        let can_omit_still_failing = slow + self.unrecorded_results.counts.slow == 0;
         let omitted_failures = if can_omit_still_failing { still_failing } else { 0 };
         let requests = outcomes.len() as u64 - omitted_failures;
         let failed = failed + still_failing - omitted_failures;
@@ -403,7 +398,6 @@ mod tests {
     };
 
     async fn prober(fixture: &ControlPlaneFixture, cell: &str) -> Prober {
-        assert!(fixture.cx.directory.wait_until_format_supported(format::V8).await);
         let client = Client::new(None, None);
         let id = cell.parse().expect("a valid name");
         Prober::new(fixture.cx.clone(), client, id, &fixture.cell_record(cell)).expect("readable")
@@ -444,7 +438,6 @@ mod tests {
     #[tokio::test]
     async fn access_key_is_fetched_again_after_a_rotation_unless_a_rollout_uses_it() {
         let fixture = ControlPlaneFixture::start().await;
-        assert!(fixture.cx.directory.wait_until_format_supported(format::V13).await);
         // Without the token, every attempt to fetch the key fails.
         std::fs::remove_file(fixture.cells_dir().join("c1/admin.token")).expect("removable");
         let mut prober = prober(&fixture, "c1").await;
@@ -474,7 +467,6 @@ mod tests {
     #[tokio::test]
     async fn extra_probe_of_failing_router_extends_breach_without_using_budget() {
         let fixture = ControlPlaneFixture::start().await;
-        assert!(fixture.cx.directory.wait_until_format_supported(format::V12).await);
         let mut prober = prober(&fixture, "c1").await;
         let routers = [1, 2, 3].map(|host| SocketAddr::from(([127, 0, 0, host], 0)));
         prober.signer = Some(Signer::for_probe_account("secret".into()));

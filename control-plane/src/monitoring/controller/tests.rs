@@ -4,10 +4,7 @@ use super::{CellObserverJob, cells, check_health};
 use crate::{
     cell_client::disks,
     cells::rules::replacement::tests::node_status,
-    directory::{
-        format,
-        record::{Cell, moves::StandbyPhase},
-    },
+    directory::record::{Cell, moves::StandbyPhase},
     limits::API_REQUEST_TIMEOUT,
     testing::ControlPlaneFixture,
     transfers::{backups::command::BackupCommand, standbys::command::StandbyCommand},
@@ -58,7 +55,7 @@ fn node_summary(node: u64) -> NodeSummary {
 #[derive(Default)]
 struct MockNodes {
     /// The nodes that are included in a response of the `summary` endpoint, which returns the status of a whole cell.
-    /// If empty, the mock acts as an older build that lacks this endpoint.
+    /// If empty, the call fails.
     summarised_nodes: Vec<u64>,
     unreachable_nodes: Vec<u64>,
     /// The summary and status calls that the nodes have received.
@@ -166,7 +163,6 @@ async fn hung_cell_delays_neither_health_check_nor_other_observations() {
 
 async fn start_fixture_with_account() -> (ControlPlaneFixture, AccountId) {
     let fixture = ControlPlaneFixture::start().await;
-    assert!(fixture.cx.directory.wait_until_format_supported(format::V12).await);
     let body = parse_json(r#"{"name": "a", "email": "a@example.com"}"#);
     let (_, response) = fixture.call_api(Method::POST, "/v1/accounts", Some(body)).await;
     (fixture, parse_json(&response["account_id"].to_string()))

@@ -66,7 +66,6 @@ pub fn add_host_problems(
     }
 
     problems.extend(host_differences::override_problem(&hosts, changed_at));
-    problems.extend(host_differences::old_agent_problem(&hosts).filter(|_| provisioner.can_share_hosts()));
     Ok(())
 }
 

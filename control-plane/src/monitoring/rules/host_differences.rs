@@ -1,4 +1,4 @@
-//! Detects hosts whose configuration or agent differs from that of the others.
+//! Detects hosts whose configuration differs from that of the others.
 
 use super::{DetectedProblem, warning};
 use crate::{limits::health::HOSTS_LISTED_MAX, provision::hosts::rules::ObservedHost};
@@ -14,7 +14,7 @@ const IMPACT: &str = "requests may be handled differently, depending on the host
 
 /// Returns the hosts whose agents report their configuration.
 fn comparable_hosts(hosts: &[ObservedHost]) -> impl Iterator<Item = (&ObservedHost, &HostReport)> {
-    hosts.iter().filter_map(|host| Some((host, host.report.as_ref().filter(|report| report.agent_build.is_some())?)))
+    hosts.iter().filter_map(|host| Some((host, host.report.as_ref()?)))
 }
 
 fn format_names(hosts: &[&ObservedHost]) -> String {
@@ -86,22 +86,6 @@ pub fn config_version_problems(hosts: &[ObservedHost], changed_at: Option<Timest
     cases.into_iter().filter_map(to_problem).collect()
 }
 
-/// Reports the agents that are too old for directory format 13. The kind is one that the command line of their package
-/// can parse.
-pub fn old_agent_problem(hosts: &[ObservedHost]) -> Option<DetectedProblem> {
-    let is_old = |host: &&ObservedHost| host.report.as_ref().is_some_and(|report| report.agent_build.is_none());
-    let old_hosts: Vec<_> = hosts.iter().filter(is_old).collect();
-    (!old_hosts.is_empty()).then(|| {
-        warning(
-            ProblemKind::BuildsDiffer,
-            "host agents",
-            format!("too old to receive the configuration or run a second cell on {}", format_names(&old_hosts)),
-            "none",
-            "install the current package on those hosts, then run there: sudo systemctl restart bulkhead-host",
-        )
-    })
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -111,7 +95,6 @@ mod tests {
         let mut hosts = serving_hosts().0;
         for host in &mut hosts {
             host.record.runs_router = true;
-            report(host).agent_build = Some("1".into());
         }
         hosts
     }
@@ -133,14 +116,12 @@ mod tests {
     }
 
     #[test]
-    fn older_and_newer_configurations_and_old_agents_are_separate_problems() {
+    fn older_and_newer_configurations_are_separate_problems() {
         let mut hosts = routers();
-        assert_eq!((config_version_problems(&hosts, None), old_agent_problem(&hosts)), (Vec::new(), None));
+        assert_eq!(config_version_problems(&hosts, None), Vec::new());
 
         report(&mut hosts[1]).config_changed_at = Some(Timestamp(3));
-        report(&mut hosts[2]).agent_build = None;
-        let problems = config_version_problems(&hosts[..3], Some(Timestamp(2)));
+        let problems = config_version_problems(&hosts[..2], Some(Timestamp(2)));
         assert!(problems[0].description.ends_with("on h1") && problems[1].description.ends_with("on h2"));
-        assert!(old_agent_problem(&hosts).is_some_and(|problem| problem.description.ends_with("on h3")));
     }
 }

@@ -21,7 +21,7 @@ use crate::{
     directory::{
         Directory, DirectoryError,
         command::Command,
-        format, read,
+        read,
         record::{Cell, CertificateStatus, rollout::BuildProofs},
         rules::cell,
     },
@@ -183,9 +183,8 @@ impl HeadroomController {
     /// Records a build as proven if a cell has a certificate for that build, regardless of which command stored the
     /// certificate.
     async fn record_proven_builds(&self, cells: &[(CellId, Cell)]) -> Result<(), DirectoryError> {
-        let supports_proven_builds = self.directory.raft_replica().format_version() >= format::V10;
         let mut proofs = read::proven_builds(&self.directory.local_view())?;
-        for proof in cells.iter().filter(|_| supports_proven_builds).filter_map(|(id, cell)| cell.build_proof(id)) {
+        for proof in cells.iter().filter_map(|(id, cell)| cell.build_proof(id)) {
             if proofs.is_new_or_adds_certificate(&proof) {
                 self.directory.propose(RolloutCommand::RecordBuildProof(proof)).await?;
                 proofs = read::proven_builds(&self.directory.local_view())?;
@@ -376,11 +375,6 @@ impl HeadroomController {
                 return None;
             }
         };
-
-        if blueprint.requires_directory_format_12() && self.directory.raft_replica().format_version() < format::V12 {
-            tracing::warn!("headroom is low, but the blueprint cannot be stamped until the control plane is upgraded");
-            return None;
-        }
 
         let (_, percent) = region.blueprint_for_stamp_decision(blueprint_name);
         let floor = self.config.floor_percent;

@@ -6,7 +6,7 @@ use super::HeadroomController;
 use crate::{
     certification::verification::tests::{passing_statement, signed_document},
     context::config::HeadroomConfig,
-    directory::{format, read},
+    directory::read,
     limits::STAMP_ATTEMPTS_MAX,
     placement::{
         plan::headroom::blueprint_to_stamp,
@@ -464,26 +464,4 @@ async fn erasure_coded_cell_full_of_small_objects_gets_no_accounts() {
         .observe(&fixture.cx.cell_admin, &"c1".parse().expect("a valid name"), &fixture.cell_record("c1"))
         .await;
     assert_eq!(create_account(&fixture, 0).await.0, StatusCode::SERVICE_UNAVAILABLE);
-}
-
-#[tokio::test]
-async fn erasure_coded_blueprint_requires_directory_format_12() {
-    for (version, is_stamped) in [(format::V11, false), (format::V12, true)] {
-        let fixture = ControlPlaneFixture::start_at_format(version).await;
-        let erasure_coded_blueprint = include_str!("../../../../blueprints/dev-coded.toml");
-        std::fs::write(fixture.temp_dir.path().join("dev-coded.toml"), erasure_coded_blueprint).expect("writable");
-
-        let mut controller = new_controller(&fixture, 50, 8);
-        let view = fixture.cx.directory.local_view();
-        assert!(
-            controller.request_next_cell_command(&view, &[], &RegionHeadroom::default()).is_some(),
-            "the dev blueprint has no options that require format 12"
-        );
-        controller.config.blueprint = Some("dev-coded".into());
-        assert_eq!(
-            controller.request_next_cell_command(&view, &[], &RegionHeadroom::default()).is_some(),
-            is_stamped,
-            "format {version}"
-        );
-    }
 }

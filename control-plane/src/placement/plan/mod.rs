@@ -10,7 +10,7 @@ use crate::{
     directory::{
         DirectoryError,
         command::{self, CandidateCell, Command, CommandResult, Rejection},
-        format, read, record,
+        read, record,
         rules::{account, cell, standalone},
     },
     http::error::HttpError,
@@ -54,28 +54,28 @@ pub async fn reserve_account(cx: &Context, request: &CreateAccount) -> Result<Re
             key: key.clone(),
             limits: request.limits,
             quota: request.quota,
-            regions: request.regions.clone(),
+            regions,
             anti_affinity_group: request.anti_affinity_group.clone(),
             candidates: candidate_cells.clone(),
             excluded_cells,
         };
 
-        match propose_placement(cx, request, placement, regions, default_quotas.clone(), reserved).await {
-            Ok((CommandResult::AccountPlaced { cell, .. }, has_default_quotas)) => {
-                let position =
-                    candidate_cells.iter().position(|candidate| candidate.cell == cell).filter(|_| has_default_quotas);
+        let command =
+            Command::PlaceAccountWithReservation { placement, default_quotas: default_quotas.clone(), reserved };
+        match cx.directory.propose(command).await {
+            Ok(CommandResult::AccountPlaced { cell, .. }) => {
+                let position = candidate_cells.iter().position(|candidate| candidate.cell == cell);
                 let default_quota = position.and_then(|index| default_quotas.get(index)).copied().unwrap_or_default();
                 return Ok(ReservedAccount { account, key, cell, quota: request.quota.or(default_quota) });
             }
-            Ok((
+            Ok(
                 CommandResult::Ok
                 | CommandResult::BucketClaimed { .. }
                 | CommandResult::OperationStarted { .. }
                 | CommandResult::SettingChanged { .. }
                 | CommandResult::NewRequest
                 | CommandResult::DuplicateRequest { .. },
-                _,
-            )) => {
+            ) => {
                 return Err(HttpError::execution_failed("the directory returned an unexpected result"));
             }
             // There were no candidates at all, so another attempt would fail in the same way.
@@ -102,34 +102,6 @@ fn reservation(request: &CreateAccount, is_standalone: bool) -> ResourceAmounts 
     let bytes = reserve.bytes.or(quota.bytes);
     let objects = reserve.objects.or(quota.objects);
     Reservation { bytes, objects, ..reserve }.into()
-}
-
-/// Proposes the placement with the newest variant of the command that all control plane nodes can read. Returns the
-/// result, and whether the account got default quotas.
-///
-/// Default quotas require directory format 5. Explicit reservations require format 7; before that, capacity equal to
-/// the account's limits and quota is reserved instead.
-async fn propose_placement(
-    cx: &Context,
-    request: &CreateAccount,
-    placement: command::PlaceAccount,
-    regions: Vec<String>,
-    default_quotas: Vec<Quota>,
-    reserved: ResourceAmounts,
-) -> Result<(CommandResult, bool), DirectoryError> {
-    if !request.reserve.is_default() || cx.directory.wait_until_format_supported(format::V7).await {
-        let placement = command::PlaceAccount { regions, ..placement };
-        let command = Command::PlaceAccountWithReservation { placement, default_quotas, reserved };
-        return Ok((cx.directory.propose(command).await?, true));
-    }
-
-    if !cx.directory.wait_until_format_supported(format::V5).await {
-        tracing::warn!(account = %placement.account, "no default quota was set, because a control plane node runs an \
-            older build");
-        return Ok((cx.directory.propose(Command::PlaceAccount(placement)).await?, false));
-    }
-
-    Ok((cx.directory.propose(Command::PlaceAccountWithDefaultQuotas { placement, default_quotas }).await?, true))
 }
 
 /// The candidate cells for a new account.

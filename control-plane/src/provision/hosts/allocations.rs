@@ -105,8 +105,7 @@ impl HostProvisioner {
     ) -> Result<Option<String>, StoreError> {
         let candidates = self.candidates()?;
         let kind = CellPurpose::node_kind(purpose);
-        let request =
-            NodeRequest { cell, blueprint, kind, can_share_hosts: self.can_share_hosts(), old_index_disk: None };
+        let request = NodeRequest { cell, blueprint, kind, old_index_disk: None };
         let count = blueprint.topology.nodes_per_az as usize;
         Ok(blueprint.topology.azs.iter().find_map(|az| choose_hosts(&candidates, az, request, count).err()))
     }

@@ -3,7 +3,7 @@
 use super::{HostProvisioner, rollouts};
 use crate::{
     directory::{
-        format, read,
+        read,
         record::hosts::{DesiredState, HostRecord, MaintenanceState, WorkerRole},
         rules::cell::is_being_stamped,
     },
@@ -100,18 +100,10 @@ impl HostProvisioner {
     /// due.
     pub async fn wait_for_desired_state_change(&self, name: &HostName, known_etag: &str) -> Result<(), ProvisionError> {
         let shared_inputs = || {
-            let format = self.directory.raft_replica().format_version();
             let is_plain_http = self.routers_serve_only_plain_http()?;
             let config_changed_at = read::host_config::changed_at(&self.directory.local_view())?;
             let revision = read::secrets::history(&self.directory.local_view())?.revision;
-            Ok((
-                self.index()?.version,
-                self.control_plane_addresses(),
-                format,
-                is_plain_http,
-                config_changed_at,
-                revision,
-            ))
+            Ok((self.index()?.version, self.control_plane_addresses(), is_plain_http, config_changed_at, revision))
         };
 
         let is_unchanged = || {
@@ -123,17 +115,13 @@ impl HostProvisioner {
         self.long_poll.wait(shared_inputs, is_unchanged).await
     }
 
-    /// Returns the settings with which the host runs a transfer worker, or `None` if it runs none. No host runs a
-    /// worker before directory format 12, because until then the fleet can roll back to a build whose hosts cannot run
-    /// one.
+    /// Returns the settings with which the host runs a transfer worker, or `None` if it runs none.
     pub(super) fn worker_role(
-        &self,
         view: &dyn StateReader,
         name: &HostName,
         host: &HostRecord,
     ) -> Result<Option<WorkerRole>, ProvisionError> {
-        let role = read::hosts::worker_role(view, name)?.or(host.is_voter_candidate().then(WorkerRole::default));
-        Ok(role.filter(|_| self.directory.raft_replica().format_version() >= format::V12))
+        Ok(read::hosts::worker_role(view, name)?.or(host.is_voter_candidate().then(WorkerRole::default)))
     }
 
     fn worker_setup(
@@ -142,7 +130,7 @@ impl HostProvisioner {
         name: &HostName,
         host: &HostRecord,
     ) -> Result<Option<WorkerSetup>, ProvisionError> {
-        let Some(WorkerRole { region }) = self.worker_role(view, name, host)? else { return Ok(None) };
+        let Some(WorkerRole { region }) = Self::worker_role(view, name, host)? else { return Ok(None) };
         let token = self.fleet_key(view)?.worker_token(&host.token_digest);
         Ok(Some(WorkerSetup { region, token: Secret(token) }))
     }

@@ -131,10 +131,7 @@ impl HostProvisioner {
     ) -> Result<(), ProvisionError> {
         let name = host.name.clone();
         let node = node.clone();
-        match self.can_share_hosts() {
-            true => self.directory.propose(PlacementCommand::SetNodeState { name, node, desired }).await?,
-            false => self.directory.propose(HostCommand::PlaceNode { name, node, desired }).await?,
-        };
+        self.directory.propose(PlacementCommand::SetNodeState { name, node, desired }).await?;
         Ok(())
     }
 

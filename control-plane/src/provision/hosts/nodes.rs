@@ -71,17 +71,13 @@ impl HostProvisioner {
             nodes.push(cell_node.clone());
 
             let node = NodeRef { cell: cell_ref.id.clone(), cell_created_at: cell_ref.record.created, node: cell_node };
-            if self.can_share_hosts() {
-                let command = PlacementCommand::AddNode {
-                    name: host.name.clone(),
-                    expected_host_version: host.record.version,
-                    node,
-                    allocation: allocation.map(|allocation| NodeAllocation { endpoint_slot, ..allocation }),
-                };
-                self.directory.propose(command).await?;
-            } else {
-                self.set_desired_state(host, &node, Some(DesiredState::Run)).await?;
-            }
+            let command = PlacementCommand::AddNode {
+                name: host.name.clone(),
+                expected_host_version: host.record.version,
+                node,
+                allocation: allocation.map(|allocation| NodeAllocation { endpoint_slot, ..allocation }),
+            };
+            self.directory.propose(command).await?;
         }
 
         Ok(nodes)
@@ -165,7 +161,7 @@ fn find_host_for_in_place_replacement<'h>(
 /// Fails if the node would have to keep its chunks on the disk of another cell.
 fn allocate_in_place(candidate: &Candidate, request: NodeRequest<'_>) -> Result<Option<NodeAllocation>, String> {
     let too_small_reason = match candidate.allocate(request) {
-        Ok(allocation) => return Ok(allocation),
+        Ok(allocation) => return Ok(Some(allocation)),
         Err(reason) => format!("host {} {reason}; mount another disk", candidate.host.name),
     };
 
@@ -202,13 +198,7 @@ impl NodeProvisioner for HostProvisioner {
         let hosts = || candidates.iter().map(|candidate| &candidate.host);
         let purpose = read::placement::cell_purpose(&self.directory.local_view(), cell_ref.id)?;
         let kind = CellPurpose::node_kind(purpose.as_ref());
-        let request = NodeRequest {
-            cell: cell_ref.id,
-            blueprint,
-            kind,
-            can_share_hosts: self.can_share_hosts(),
-            old_index_disk: None,
-        };
+        let request = NodeRequest { cell: cell_ref.id, blueprint, kind, old_index_disk: None };
 
         let azs = &blueprint.topology.azs;
         let mut nodes = Vec::new();
@@ -267,7 +257,6 @@ impl NodeProvisioner for HostProvisioner {
             cell: cell_ref.id,
             blueprint,
             kind: NodeKind::ReplacementIn(cell_ref.id),
-            can_share_hosts: self.can_share_hosts(),
             old_index_disk: old_allocation.and_then(|old| old.disks.first()).map(|disk| disk.path.as_str()),
         };
 

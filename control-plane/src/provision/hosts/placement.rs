@@ -29,8 +29,6 @@ pub struct NodeRequest<'a> {
     pub cell: &'a CellId,
     pub blueprint: &'a Blueprint,
     pub kind: NodeKind<'a>,
-    /// Whether the directory's format allows cells to share a host.
-    pub can_share_hosts: bool,
     /// The disk that held the index of the node that is being replaced.
     pub old_index_disk: Option<&'a str>,
 }
@@ -40,7 +38,7 @@ pub type Placement<'h> = (&'h Candidate, Option<NodeAllocation>);
 
 impl Candidate {
     /// Allocates resources for a node, or returns why the host cannot take it.
-    pub fn allocate(&self, request: NodeRequest<'_>) -> Result<Option<NodeAllocation>, String> {
+    pub fn allocate(&self, request: NodeRequest<'_>) -> Result<NodeAllocation, String> {
         let record = &self.host.record;
         let report = self.host.report.as_ref().ok_or("is not reporting")?;
         if record.is_standalone() {
@@ -56,23 +54,19 @@ impl Candidate {
             return Err(format!("has node {}, which the directory does not list", node.name()));
         }
 
-        if request.can_share_hosts && report.agent_build.is_some() {
-            allocate_ports(record, NodeId(0)).ok_or("has no ports left")?;
-            let mut spare = SpareResources::of(&record.machine, report, &self.allocations, request.kind);
-            // Keep the old node's layout, so that all nodes of a replaced host fit on an equal machine.
-            spare.avoids_first_disk =
-                request.old_index_disk.zip(report.disks.first()).is_some_and(|(old, first)| old != first.path);
-            return spare.allocate(request.blueprint).map(Some);
-        }
+        allocate_ports(record, NodeId(0)).ok_or("has no ports left")?;
+        let mut spare = SpareResources::of(&record.machine, report, &self.allocations, request.kind);
+        // Keep the old node's layout, so that all nodes of a replaced host fit on an equal machine.
+        spare.avoids_first_disk =
+            request.old_index_disk.zip(report.disks.first()).is_some_and(|(old, first)| old != first.path);
+        spare.allocate(request.blueprint)
+    }
 
-        if let Some(other) = record.nodes.iter().find(|other| other.node_ref.cell != *request.cell) {
-            let remedy = match request.can_share_hosts {
-                true => "its package is upgraded and bulkhead-host is restarted",
-                false => "`bulkhead rollout finish`",
-            };
-            return Err(format!("has node {}, and cannot run a second cell until {remedy}", other.node_ref.name()));
-        }
-        hardware::too_small_reason(&record.machine, report, request.blueprint).map_or(Ok(None), Err)
+    /// Whether the host has no nodes, and is large enough for a node that has it to itself.
+    pub fn is_free_for(&self, blueprint: &Blueprint) -> bool {
+        let ObservedHost { record, report, .. } = &self.host;
+        let is_large_enough = |report| hardware::too_small_reason(&record.machine, report, blueprint).is_none();
+        record.nodes.is_empty() && report.as_ref().is_some_and(is_large_enough)
     }
 
     /// Whether a data disk of another node of the cell has been moved to this host.
@@ -101,7 +95,7 @@ pub fn choose_hosts<'h>(
             None => candidate.allocate(request),
         };
         match result {
-            Ok(allocation) => placements.push((candidate, allocation)),
+            Ok(allocation) => placements.push((candidate, Some(allocation))),
             Err(reason) => reasons.push(format!("{} {reason}", candidate.host.name)),
         }
     }
@@ -168,7 +162,6 @@ mod tests {
         let az = hosts[0].record.az.clone();
         let to_candidate = |mut host: ObservedHost| {
             let report = host.report.as_mut().expect("serving");
-            report.agent_build = Some("1".into());
             report.disks = vec![DiskReport { free_bytes: 9 << 40, total_bytes: 9 << 40, ..DiskReport::default() }];
             host.record.az = az.clone();
 
@@ -180,34 +173,18 @@ mod tests {
         hosts.into_iter().map(to_candidate).collect()
     }
 
-    fn choose(candidates: &[Candidate], id: &str, can_share_hosts: bool, count: usize) -> Result<Vec<String>, String> {
+    fn choose(candidates: &[Candidate], id: &str, count: usize) -> Result<Vec<String>, String> {
         let blueprint = Blueprint::parse(built_in("small").expect("built in")).expect("valid");
-        let request = NodeRequest {
-            cell: &cell(id),
-            blueprint: &blueprint,
-            kind: NodeKind::Permanent,
-            old_index_disk: None,
-            can_share_hosts,
-        };
+        let request =
+            NodeRequest { cell: &cell(id), blueprint: &blueprint, kind: NodeKind::Permanent, old_index_disk: None };
         let placements = choose_hosts(candidates, &candidates[0].host.record.az, request, count)?;
         Ok(placements.iter().map(|(candidate, _)| candidate.host.name.to_string()).collect())
     }
 
     #[test]
     fn empty_host_is_preferred_and_nodes_of_one_cell_never_share_a_host() {
-        assert_eq!(choose(&candidates(), "c2", true, 2), Ok(vec!["h3".into(), "h1".into()]));
-        assert!(choose(&candidates(), "c1", true, 2).is_err_and(|reason| reason.contains("h1 has node c1-1")));
-    }
-
-    #[test]
-    fn host_is_not_shared_before_the_directory_and_its_agent_are_upgraded() {
-        let mut candidates = candidates();
-        candidates.truncate(1);
-        assert!(choose(&candidates, "c2", false, 1).is_err_and(|reason| reason.contains("rollout finish")));
-
-        let report = candidates[0].host.report.as_mut().expect("serving");
-        report.agent_build = None;
-        assert!(choose(&candidates, "c2", true, 1).is_err_and(|reason| reason.contains("package is upgraded")));
+        assert_eq!(choose(&candidates(), "c2", 2), Ok(vec!["h3".into(), "h1".into()]));
+        assert!(choose(&candidates(), "c1", 2).is_err_and(|reason| reason.contains("h1 has node c1-1")));
     }
 
     #[test]

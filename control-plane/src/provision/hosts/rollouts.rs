@@ -85,21 +85,13 @@ impl HostProvisioner {
     /// Chooses the trial cell for a blueprint. It has the full size only if there are enough empty hosts, because its
     /// load test would disturb other cells.
     pub fn plan_trial_cell(&self, cell: &CellId, template: &Blueprint) -> Result<TrialCell, ProvisionError> {
-        let candidates = self.candidates()?;
-        let request = NodeRequest {
-            cell,
-            blueprint: template,
-            kind: NodeKind::Permanent,
-            old_index_disk: None,
-            can_share_hosts: false,
-        };
+        let mut candidates = self.candidates()?;
+        candidates.retain(|candidate| candidate.is_free_for(template));
+        let request = NodeRequest { cell, blueprint: template, kind: NodeKind::Permanent, old_index_disk: None };
         let count = template.topology.nodes_per_az as usize;
         let azs = &template.topology.azs;
-        let Some(reason) = azs.iter().find_map(|az| choose_hosts(&candidates, az, request, count).err()) else {
+        if azs.iter().all(|az| choose_hosts(&candidates, az, request, count).is_ok()) {
             return Ok(TrialCell::FullSize);
-        };
-        if !self.can_share_hosts() {
-            return Ok(TrialCell::NoRoom(reason));
         }
 
         let blueprint = temporary::blueprint(template, 0, 0);
@@ -109,19 +101,15 @@ impl HostProvisioner {
         })
     }
 
-    /// Returns whether the host may be running a transfer worker. An older agent ignores the worker in its desired
-    /// state, and a rollout must not wait for that worker. Such a host reports no worker process, and its worker has
-    /// never registered in the directory.
+    /// Returns whether the host may be running a transfer worker.
     fn may_be_running_worker(
-        &self,
         view: &dyn StateReader,
         ObservedHost { name, record, report }: &ObservedHost,
     ) -> Result<bool, ProvisionError> {
         if report.as_ref().is_some_and(|report| report.process(WORKER_PROCESS).is_some()) {
             return Ok(true);
         }
-        let has_worker_role = self.worker_role(view, name, record)?.is_some();
-        Ok(has_worker_role && (report.is_none() || read::workers::worker(view, name.as_str())?.is_some()))
+        Ok(Self::worker_role(view, name, record)?.is_some())
     }
 }
 
@@ -159,7 +147,7 @@ impl RolloutProvisioner for HostProvisioner {
         let view = self.directory.local_view();
         let mut processes = Vec::new();
         for host in self.observed_hosts(&view)? {
-            let has_worker = self.may_be_running_worker(&view, &host)?;
+            let has_worker = Self::may_be_running_worker(&view, &host)?;
             processes.extend(describe_processes(host, has_worker));
         }
         Ok(processes)

@@ -111,7 +111,7 @@ impl HostProvisioner {
             processes.extend(nodes.map(|node| Role::Node(node.node_ref.cell.clone())));
             // A DNS server can share a router's host, because it learns no more than the router.
             processes.extend([Role::Router, Role::Dns].into_iter().filter(|_| host.runs_router));
-            processes.extend(self.worker_role(view, name, host)?.map(|_| Role::Worker));
+            processes.extend(Self::worker_role(view, name, host)?.map(|_| Role::Worker));
         }
         processes.retain(|role| !report.role_certificates.iter().any(|certificate| is_valid_for(certificate, role)));
 

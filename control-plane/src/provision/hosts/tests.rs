@@ -4,7 +4,7 @@ use super::{HostProvisioner, HostsConfig};
 use crate::{
     directory::{
         command::{hosts::HostCommand, workers::WorkerCommand},
-        format, read,
+        read,
         record::{
             hosts::{HostRecord, MaintenanceState, WorkerRole},
             workers::WorkerRecord,
@@ -107,17 +107,10 @@ async fn only_enrolled_hosts_with_worker_role_have_a_worker_token() {
 }
 
 #[tokio::test]
-async fn host_runs_no_worker_before_directory_format_12() {
-    let fixture = ControlPlaneFixture::start_at_format(format::V11).await;
-    assert_eq!(desired_state(&provisioner_with_two_hosts(&fixture).await, 1).worker, None);
-}
-
-#[tokio::test]
 async fn long_poll_returns_when_desired_state_changes_or_report_is_due() {
     let fixture = ControlPlaneFixture::start().await;
     let provisioner = provisioner_with_two_hosts(&fixture).await;
     let names = [1, 2].map(host_name);
-    assert!(fixture.cx.directory.wait_until_format_supported(format::V12).await);
 
     let etags = [1, 2].map(|n| desired_state_etag(&desired_state(&provisioner, n)));
     let mut first_poll = pin!(provisioner.wait_for_desired_state_change(&names[0], &etags[0]));
@@ -174,12 +167,7 @@ async fn rollout_includes_worker_of_unreachable_host() {
         || Vec::from_iter(provisioner.processes("1").expect("readable").into_iter().map(|process| process.name));
     assert_eq!(process_names(), ["control-plane-h1", "worker-h1", "worker-h3"]);
     provisioner.reports.record(host_name(1), HostReport::default());
-    assert_eq!(process_names(), ["control-plane-h1", "worker-h3"], "an older agent runs no worker to upgrade");
-
-    let record =
-        WorkerRecord { region: None, admin_address: fixture.cell_admin_address, build: "1".into(), down_since: None };
-    fixture.propose(WorkerCommand::RecordWorker { name: "h1".into(), record }).await;
-    assert_eq!(process_names().len(), 3, "the agent has run a worker before");
+    assert_eq!(process_names().len(), 3, "the worker of h1 is not running, but is upgraded too");
     assert!(
         provisioner.processes("1").expect("readable")[1].is_expected_down,
         "a restart would time out and cause a rollback"

@@ -10,7 +10,7 @@ use crate::{
     cell_client::CellError,
     directory::{
         command::{DisasterRecoveryCommand, RecoveryStep},
-        format, read,
+        read,
         record::Cell,
         rules::cell,
     },
@@ -158,10 +158,6 @@ impl DirectoryReconciler {
                     comparison.last_claim = comparison.last_claim.max(digest.last_claim);
                     digests.push((id, digest));
                 }
-                Err(error) if is_unsupported_call(&error) => {
-                    let reason = "the cell's build cannot list its accounts and buckets; upgrade its nodes";
-                    comparison.unreachable_cells.extend(is_on_hold.then(|| (id, reason.to_owned())));
-                }
                 Err(error) => drop(comparison.unreachable_cells.insert(id, error.to_string())),
             }
         }
@@ -239,10 +235,8 @@ impl DirectoryReconciler {
             contents = Some(CellContents { accounts, buckets });
         }
 
-        if is_on_hold || self.directory.raft_replica().format_version() >= format::V12 {
-            report.copies = if_supported(self.cell_admin.stored_copies(cell).await)?;
-            report.configuration = if_supported(self.cell_admin.stored_configuration(cell).await)?.unwrap_or_default();
-        }
+        report.copies = self.cell_admin.stored_copies(cell).await?;
+        report.configuration = self.cell_admin.stored_configuration(cell).await?;
 
         // Fetch the digest again to detect a change. An account copy that started serving between the listing of
         // accounts and the listing of copies is in neither list, and would appear to have been deleted.
@@ -377,16 +371,4 @@ fn missing_tombstones(
     }
 
     Ok(missing)
-}
-
-fn is_unsupported_call(error: &CellError) -> bool {
-    matches!(error, CellError::Rejected { status: StatusCode::NOT_FOUND, .. })
-}
-
-/// Converts the response to `None` if the cell's build does not support the call.
-fn if_supported<T>(response: Result<T, CellError>) -> Result<Option<T>, CellError> {
-    match response {
-        Err(error) if is_unsupported_call(&error) => Ok(None),
-        response => response.map(Some),
-    }
 }

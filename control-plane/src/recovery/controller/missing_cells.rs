@@ -7,7 +7,6 @@ use crate::{
         command::{
             Command, DisasterRecoveryCommand, Proposal, RecoveryStep, hold::HoldCommand, recovery::ImportedCell,
         },
-        format::V13,
         read,
         record::Cell,
         rules::cell,
@@ -137,11 +136,6 @@ impl DirectoryReconciler {
         let is_stored = read::blueprint(&self.directory.local_view(), &hash)?.is_some();
         if !is_stored && self.provisioner.blueprints.find_by_hash(id, &hash).is_none() {
             self.directory.propose(Command::StoreBlueprint { hash, text: to_toml(&blueprint) }).await?;
-        }
-
-        // A new directory may not have agreed on its format yet, and an older format cannot mark a cell as temporary.
-        if temporary::is_generated_name(&record.blueprint) {
-            self.directory.wait_until_format_supported(V13).await;
         }
 
         let command: Proposal = match self.directory.local_cell(id)? {

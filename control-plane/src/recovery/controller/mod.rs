@@ -25,7 +25,7 @@ use crate::{
     directory::{
         Directory, DirectoryError,
         command::{Command, DisasterRecoveryCommand, Proposal, RecoveryStep, SetSetting, hold::HoldCommand},
-        format, read,
+        read,
         record::fleet::{FleetRecord, RecoveryState},
     },
     limits::{
@@ -109,7 +109,7 @@ impl Job for RecoveryJob {
         let Self { reconciler, uncompared_cells, has_compared_all_cells: is_done } = self;
         let is_idle = *is_done && matches!(reconciler.is_on_hold(), Ok(false));
         let result = if is_idle { Ok(true) } else { reconciler.run_pass(uncompared_cells).await };
-        *is_done = matches!(result, Ok(true)) && uncompared_cells.is_empty() && reconciler.has_fleet_id();
+        *is_done = matches!(result, Ok(true)) && uncompared_cells.is_empty();
         reconciler.directory_verification.notify_attempt_finished();
         let is_directory_verified =
             result.inspect_err(|error| reconciler.directory_verification.set_waiting_for(vec![error.to_string()]))?;
@@ -145,24 +145,13 @@ impl DirectoryReconciler {
         }
     }
 
-    /// Returns whether the fleet id exists. It is created only once all control plane nodes run a build that supports
-    /// it.
-    fn has_fleet_id(&self) -> bool {
-        matches!(read::fleet(&self.directory.local_view()), Ok(Some(_)))
-    }
-
     /// Compares the directory with the cells once, and performs the recovery steps that are currently possible. Returns
     /// whether routers may rely on the directory. `uncompared_cells` holds the cells that could not be compared yet.
     ///
     /// # Errors
     /// Fails if a step fails or has to wait. The error describes the condition that must be met first.
     pub async fn run_pass(&self, uncompared_cells: &mut BTreeSet<CellId>) -> Result<bool, RecoveryError> {
-        let Some(fleet) = self.get_or_create_fleet().await? else {
-            // Skip the comparison, because another control plane node runs a build without fleet ids.
-            self.directory_verification.finish_comparison(Vec::new());
-            return Ok(true);
-        };
-
+        let fleet = self.get_or_create_fleet().await?;
         if let RecoveryState::Importing { snapshot_hash } = &fleet.recovery {
             return Err(RecoveryError::Pending(format!("importing snapshot {snapshot_hash}")));
         }
@@ -173,12 +162,10 @@ impl DirectoryReconciler {
         let mut comparison = self.compare_with_cells(&view_before_cell_queries, uncompared_cells).await?;
         *uncompared_cells = comparison.unreachable_cells.keys().cloned().collect();
 
-        if self.directory.raft_replica().format_version() >= format::V13 {
-            for command in
-                recovery_notes::commands_to_restore_configuration(&*view_before_cell_queries, &comparison.reports)?
-            {
-                self.propose(command).await?;
-            }
+        for command in
+            recovery_notes::commands_to_restore_configuration(&*view_before_cell_queries, &comparison.reports)?
+        {
+            self.propose(command).await?;
         }
 
         // After a change, the comparison is repeated in the next pass.
@@ -282,9 +269,7 @@ impl DirectoryReconciler {
             )? || recovery_notes::has_newer_backup_target(&view_after_cell_queries, &reports)?)
         };
 
-        // Check only in directory format 12 or later, because the recovery that follows a detected rollback requires
-        // that format.
-        Ok(self.directory.raft_replica().format_version() >= format::V12 && self.directory.read_blocking(check).await?)
+        Ok(self.directory.read_blocking(check).await?)
     }
 
     /// Imports the cells' tombstones and account copies, and adds placeholders for missing cells that they refer to.
@@ -403,17 +388,11 @@ impl DirectoryReconciler {
     }
 
     pub(super) async fn propose(&self, command: impl Into<Proposal>) -> Result<(), RecoveryError> {
-        let command = command.into();
-        if !self.directory.wait_until_format_supported(command.format_version).await {
-            let reason = "a control plane node runs a build that is too old for this recovery; upgrade it";
-            return Err(RecoveryError::Pending(reason.into()));
-        }
         Ok(self.directory.propose(command).await.map(drop)?)
     }
 
-    /// Returns the fleet's record, and creates it if there is none. Returns `None` while some node's build cannot read
-    /// it.
-    async fn get_or_create_fleet(&self) -> Result<Option<FleetRecord>, RecoveryError> {
+    /// Returns the fleet's record, and creates it if there is none.
+    async fn get_or_create_fleet(&self) -> Result<FleetRecord, RecoveryError> {
         let existing = read::fleet(&self.directory.linearizable_view().await?)?;
         let mode = BootstrapMode::load(&self.data_dir)?;
         match (existing, mode) {
@@ -430,9 +409,8 @@ impl DirectoryReconciler {
                 if mode.is_some() && !is_mode_still_needed {
                     BootstrapMode::clear(&self.data_dir)?;
                 }
-                return Ok(Some(fleet));
+                return Ok(fleet);
             }
-            (None, _) if !self.directory.wait_until_format_supported(format::V7).await => return Ok(None),
             (None, None | Some(BootstrapMode::NewFleet)) => {
                 self.enable_undo_logs().await?;
                 self.propose_step(RecoveryStep::InitialiseFleet { fleet: FleetId(self.env.rng.u128()) }).await?;
@@ -449,7 +427,8 @@ impl DirectoryReconciler {
             }
         }
 
-        Ok(read::fleet(&self.directory.linearizable_view().await?)?)
+        let fleet = read::fleet(&self.directory.linearizable_view().await?)?;
+        fleet.ok_or_else(|| RecoveryError::Pending("waiting for the directory to be initialised".into()))
     }
 
     /// Enables undo logs in a new fleet. A fleet that already has cells is not new, but was created by a build without

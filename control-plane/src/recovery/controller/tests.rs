@@ -162,7 +162,6 @@ async fn recovery_waits_for_every_cell_but_ordinary_start_does_not() {
 #[tokio::test(flavor = "multi_thread")]
 async fn deleting_a_key_and_an_account_leaves_tombstones() {
     let fixture = ControlPlaneFixture::start().await;
-    assert!(fixture.cx.directory.wait_until_format_supported(format::V12).await);
     let (_, account) =
         fixture.call_api(Method::POST, "/v1/accounts", Some(json!({ "name": "Ada", "email": "a@example.com" }))).await;
     let text = |field: &str| account[field].as_str().expect("a string").to_owned();

@@ -8,7 +8,7 @@ use crate::{
     directory::{
         Directory, DirectoryError,
         command::{Command, DisasterRecoveryCommand, Proposal, Rejection},
-        format, read,
+        read,
     },
     limits::{RECONCILE_INTERVAL, WRITE_OFF_ACCOUNTS_PER_COMMAND, WRITE_OFF_SCAN_BATCH},
 };
@@ -80,13 +80,7 @@ async fn remove_accounts(directory: &Directory, id: &CellId) -> Result<(), Direc
         for group in cell_accounts.collect::<Vec<_>>().chunks(WRITE_OFF_ACCOUNTS_PER_COMMAND) {
             let cell = id.clone();
             let accounts = group.iter().copied().collect();
-            let command: Proposal = if directory.raft_replica().format_version() >= format::V12 {
-                DisasterRecoveryCommand::WriteOffAccounts { cell, accounts }.into()
-            } else {
-                Command::WriteOffAccounts { cell, accounts }.into()
-            };
-
-            directory.propose(command).await?;
+            directory.propose(DisasterRecoveryCommand::WriteOffAccounts { cell, accounts }).await?;
             FailPoint::CellStepRecorded.hit();
         }
     }

@@ -38,7 +38,7 @@ fn find_unexplained_mismatches(
             }
         }
 
-        for copy in report.copies.iter().flatten() {
+        for copy in &report.copies {
             let id = copy.account.account_id;
             let copy_start_epoch = copy.account.epoch;
             let is_recorded = read::moves::account_copy(view, id, cell)?

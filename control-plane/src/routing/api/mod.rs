@@ -170,8 +170,7 @@ pub async fn changes(
 
 /// Raises the table's version above `router_version` if the router is ahead, because the router would reject an older
 /// table. Normally the version is already higher, because each start of the control plane begins a new generation
-/// (range) of version numbers based on the clock. This function is needed after a recovery if the clock is behind, or
-/// if the directory's format is too old to have generations.
+/// (range) of version numbers based on the clock. This function is needed after a recovery if the clock is behind.
 async fn advance_version_past_router(cx: &Context, router_version: u64) -> Result<(), HttpError> {
     let current_version = read::meta(&cx.directory.linearizable_view().await?)?.routing_version;
     if router_version <= current_version {

@@ -7,8 +7,7 @@
 
 use crate::{
     directory::{
-        Directory, DirectoryError, command::DisasterRecoveryCommand, format, read, record::fleet::RecoveryState,
-        rules::cell,
+        Directory, DirectoryError, command::DisasterRecoveryCommand, read, record::fleet::RecoveryState, rules::cell,
     },
     limits::{
         ROUTING_CHANGES_KEPT, ROUTING_CHANGES_PER_RESPONSE, ROUTING_FRESHNESS_CHECK_INTERVAL, ROUTING_PUBLISH_INTERVAL,
@@ -92,7 +91,7 @@ impl RoutingPublisher {
     /// # Errors
     /// Fails if the directory cannot be changed.
     pub async fn ensure_generation_started(&self, directory: &Directory) -> Result<(), DirectoryError> {
-        if self.generation_started.initialized() || directory.raft_replica().format_version() < format::V12 {
+        if self.generation_started.initialized() {
             return Ok(());
         }
 

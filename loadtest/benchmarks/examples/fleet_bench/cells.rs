@@ -206,7 +206,7 @@ impl MockFleet {
             "jobs" => Json(&nodes[node].jobs).into_response(),
             "/_bulkhead/endpoint" => Json(&nodes[node].endpoint).into_response(),
             "probe" => Json(PlaintextSecretKey { secret_access_key: MACHINE_TOKEN.into() }).into_response(),
-            "fleet" | "fleet/notes" => StatusCode::NO_CONTENT.into_response(),
+            "fleet" | "fleet/notes" | "recovery/checkpoint" => StatusCode::NO_CONTENT.into_response(),
             "claims/settle" => Json(ClaimOutcome::BucketExists).into_response(),
             "holdings" => Json(&cell.inventory_digest).into_response(),
             "holdings/accounts" => {
@@ -215,6 +215,8 @@ impl MockFleet {
             "holdings/buckets" => json_list(remaining_accounts.take(INVENTORY_PAGE_BUCKETS_MAX).map(records::bucket)),
             "holdings/configuration" => Json(StoredConfiguration::default()).into_response(),
             "holdings/copies" | "holdings/tombstones" | "holdings/largest" | "lost-chunks" => "[]".into_response(),
+            "holdings/restrictions" | "holdings/key-ids" => "[]".into_response(),
+            "recovery" => "null".into_response(),
             "usage" => {
                 let UsageRequest { period_bounds } = serde_json::from_slice(body)?;
                 json_list(

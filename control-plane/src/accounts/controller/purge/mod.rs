@@ -1,6 +1,5 @@
 //! Purges accounts: has the cell delete an account's data, then deletes the account. A purge resumes after a crash.
 
-mod through_s3;
 mod undelete_expiry;
 
 use crate::{
@@ -10,13 +9,11 @@ use crate::{
     directory::{
         Directory, DirectoryError,
         command::{Command, DisasterRecoveryCommand},
-        format,
         keys::PendingItem,
         read,
         record::Account,
     },
     limits::{PENDING_CLAIM_TIMEOUT, PURGE_OBJECT_LOCK_RETRY_PAUSE},
-    s3::Signer,
 };
 use bulkhead_api::OperationState;
 use bulkhead_model::{
@@ -24,9 +21,8 @@ use bulkhead_model::{
     api::{cell::AccountPurgeStatus, control_plane::AccountState},
     text,
 };
-use bulkhead_service::{Env, client::Client};
+use bulkhead_service::Env;
 use futures::FutureExt as _;
-use http::StatusCode;
 use parking_lot::Mutex;
 use std::{
     collections::{BTreeMap, HashMap},
@@ -42,14 +38,8 @@ enum PurgeError {
     Cell(#[from] CellError),
     #[error(transparent)]
     Directory(#[from] DirectoryError),
-    #[error("the cell returned {0} for {1}")]
-    UnexpectedStatus(StatusCode, String),
-    #[error("the cell returned an invalid listing for {0}")]
-    InvalidListing(String),
     #[error("the purge is blocked by a version under object lock: {0}")]
     ObjectLocked(String),
-    #[error("{0}")]
-    Client(#[from] bulkhead_service::client::ClientError),
 }
 
 /// The background job that starts and advances purges.
@@ -57,10 +47,7 @@ pub struct Purger {
     directory: Directory,
     cell_admin: CellAdminClient,
     env: Env,
-    client: Client,
     undelete_deadlines: Mutex<UndeleteDeadlines>,
-    /// The S3 credentials of each account that is purged through S3 requests, because its cell runs an older build.
-    signers: Mutex<HashMap<AccountId, Signer>>,
     /// The time at which to retry each purge that was blocked by a locked version or could not start.
     retry_times: Mutex<HashMap<AccountId, Instant>>,
 }
@@ -95,17 +82,8 @@ impl PerCellController for Arc<Purger> {
 
 impl Purger {
     pub fn new(directory: Directory, cell_admin: CellAdminClient, env: Env) -> Arc<Self> {
-        let client = cell_admin.s3_client();
         let undelete_deadlines = Mutex::new(UndeleteDeadlines::new());
-        Arc::new(Self {
-            directory,
-            cell_admin,
-            env,
-            client,
-            undelete_deadlines,
-            signers: Mutex::default(),
-            retry_times: Mutex::default(),
-        })
+        Arc::new(Self { directory, cell_admin, env, undelete_deadlines, retry_times: Mutex::default() })
     }
 
     /// Starts the purges of these accounts that are due, and advances those that are already running.
@@ -130,21 +108,14 @@ impl Purger {
         error: &PurgeError,
     ) -> Result<(), DirectoryError> {
         match error {
-            // Another control plane node was the leader in the meantime and replaced the purge's access key. Discard
-            // the cached credentials, so that the next attempt creates a new key.
-            PurgeError::UnexpectedStatus(StatusCode::FORBIDDEN, _) => {
-                self.signers.lock().remove(&id);
-                Ok(())
-            }
             // Fail the purge if a legal hold blocks it. Unlike retention, a legal hold never expires, and the tenant
             // cannot remove it while the purge blocks the tenant's access.
             PurgeError::ObjectLocked(_)
-                if self.directory.raft_replica().format_version() >= format::V12
-                    && self
-                        .cell_admin
-                        .find_object_locks(&record.cell, id)
-                        .await
-                        .is_ok_and(|locks| locks.legal_holds > 0) =>
+                if self
+                    .cell_admin
+                    .find_object_locks(&record.cell, id)
+                    .await
+                    .is_ok_and(|locks| locks.legal_holds > 0) =>
             {
                 let reason = format!(
                     "the remaining versions include some under a legal hold, so the account is suspended instead. Run \
@@ -157,11 +128,7 @@ impl Purger {
                 self.retry_times.lock().insert(id, self.env.clock.now() + PURGE_OBJECT_LOCK_RETRY_PAUSE);
                 self.record_step(record, error.to_string()).await
             }
-            PurgeError::Cell(_)
-            | PurgeError::Directory(_)
-            | PurgeError::UnexpectedStatus(..)
-            | PurgeError::InvalidListing(_)
-            | PurgeError::Client(_) => Ok(()),
+            PurgeError::Cell(_) | PurgeError::Directory(_) => Ok(()),
         }
     }
 
@@ -174,16 +141,18 @@ impl Purger {
 
         let is_account_empty = match self.cell_admin.purge(&record.cell, id, record.epoch).await {
             Ok(progress) => self.record_progress(record, &progress).await?,
-            // Fall back to S3 requests. A node of an older build either does not support the purge call, or rejects it
-            // because that build did not record the account's suspension.
-            Err(CellError::Rejected { .. }) => self.purge_through_s3(id, record).await?,
+            // The cell purges only suspended accounts. It may have confirmed the settings without recording the
+            // suspension, if the purge was started before an upgrade, so send them again.
+            Err(error @ CellError::Rejected { .. }) => {
+                account_sync::deliver_account_state(&self.directory, &self.cell_admin, id, None).await?;
+                return Err(error.into());
+            }
             Err(error) => return Err(error.into()),
         };
 
         if is_account_empty && record.bucket_count == 0 {
             self.record_step(record, "deleted all of the account's data".into()).await?;
             self.directory.propose(Command::BeginDeleteAccount { account: id }).await?;
-            self.signers.lock().remove(&id);
             account_sync::deliver_account_state(&self.directory, &self.cell_admin, id, None).await?;
         } else if is_account_empty && record.state_entered_at.plus(PENDING_CLAIM_TIMEOUT) <= self.env.clock.wall_time()
         {

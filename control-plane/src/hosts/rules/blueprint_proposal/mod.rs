@@ -83,14 +83,8 @@ pub fn propose_blueprint(name: &str, hosts: &[Host], options: FitOptions<'_>) ->
     }
 
     let (disks, index_disk_bytes) = selected.disks(blueprint.disks_per_node_min());
-    // Fill in the blueprint's `hardware` table only if all hosts report their disks. A host that reports none is
-    // running an older build, which cannot parse that table.
-    if selected.0.iter().all(|offer| !offer.report.disks.is_empty()) {
-        let cores = u32::try_from(selected.min_across_hosts(|machine, _| machine.cores).max(1)).ok();
-        blueprint.hardware = Hardware { cores, index_disk_bytes, disks: Some(disks), network_bytes_per_second: None };
-    } else if scheme.is_some() {
-        return Err("some hosts run a build without erasure coding; upgrade them first".into());
-    }
+    let cores = u32::try_from(selected.min_across_hosts(|machine, _| machine.cores).max(1)).ok();
+    blueprint.hardware = Hardware { cores, index_disk_bytes, disks: Some(disks), network_bytes_per_second: None };
 
     fit_cache_and_chunk_sizes(&mut blueprint, &selected, disks);
     fit_rates(&mut blueprint, &selected, disks);

@@ -35,7 +35,6 @@ impl HostOffer {
             return Some(Self { name, machine, report: report.clone(), is_shared, needs_index_disk: false });
         }
 
-        report.agent_build.as_ref()?;
         let kind = options.predecessor.map_or(NodeKind::Permanent, |(cell, _)| NodeKind::SuccessorOf(cell));
         let spare = SpareResources::of(&host.hardware, report, &host.allocations, kind);
         let (disks, needs_index_disk) = offered_disks(&spare, cell_count)?;

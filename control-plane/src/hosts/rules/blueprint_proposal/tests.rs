@@ -178,17 +178,6 @@ fn fitted_blueprint_uses_all_hosts_that_add_space() {
 }
 
 #[test]
-fn blueprint_for_hosts_with_older_build_is_readable_by_that_build() {
-    let mut hosts = hosts_with_12_hard_disks();
-    let newer_blueprint = propose_blueprint("fit", &hosts, None).expect("feasible");
-    hosts[0].report.as_mut().expect("online").disks.clear();
-    assert!(!propose_blueprint("fit", &hosts, None).expect("feasible").requires_directory_format_12());
-    assert!(
-        too_small_reason_for_host(&hosts[0], &newer_blueprint).is_some_and(|reason| reason.contains("older build"))
-    );
-}
-
-#[test]
 fn host_without_required_disks_or_memory_is_not_chosen() {
     let blueprint = Blueprint::parse(built_in("dense").expect("built in")).expect("valid");
     assert_eq!(too_small_reason_for_host(&hosts_with_12_hard_disks()[0], &blueprint), None);

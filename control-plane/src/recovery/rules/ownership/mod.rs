@@ -135,7 +135,7 @@ fn collect_account_reports<'r>(
             by_account.entry(*id).or_default().reported_epochs.insert(cell, *epoch);
         }
 
-        for copy in report.copies.iter().flatten() {
+        for copy in &report.copies {
             let account_reports = by_account.entry(copy.account.account_id).or_default();
             if copy.kind == CopyKind::FencedSource {
                 account_reports.fenced_epochs.insert(cell, copy.account.epoch);
@@ -184,9 +184,7 @@ impl Planner<'_> {
 
         // A tombstone can be valid although its epoch is below the directory's, because failed moves raise the
         // directory's epoch. Accept such a tombstone if no cell has a newer copy.
-        let have_all_cells_listed_copies =
-            self.unreachable_cells.is_empty() && self.reports.values().all(|report| report.copies.is_some());
-        let is_tombstone_newest = have_all_cells_listed_copies
+        let is_tombstone_newest = self.unreachable_cells.is_empty()
             && deletion_epoch.is_some()
             && deletion_epoch >= account_reports.newest_epoch(&account.cell);
         let is_deleted = has_responded && !is_served && (deletion_epoch == Some(account.epoch) || is_tombstone_newest);
@@ -292,9 +290,8 @@ impl Planner<'_> {
         if !matches!(state.step, MoveStep::Switched { .. }) {
             return is_served || !self.reports.contains_key(&state.from);
         }
-        let can_list_copies = self.reports.get(&state.to).is_some_and(|report| report.copies.is_some());
         is_served
-            || !can_list_copies
+            || !self.reports.contains_key(&state.to)
             || account_reports.copies.get(&state.to).is_some_and(|copy| copy.account.epoch <= state.epoch)
     }
 
@@ -325,13 +322,9 @@ impl Planner<'_> {
 
     /// Handles an account that no cell serves, although all cells have responded.
     fn plan_for_unserved_account(&mut self, id: AccountId, account_reports: &AccountReports<'_>) {
-        let cell_with_old_build = self.reports.iter().find(|(_, report)| report.copies.is_none());
-        match (account_reports.any_cell(), cell_with_old_build) {
-            (Some(cell), _) => self.plan.conflicts.push(unserved_account_message(id, cell)),
-            (None, Some((cell, _))) => self.plan.conflicts.push(format!(
-                "account {id}: no cell serves it, and cell {cell} cannot list its copies: upgrade that cell"
-            )),
-            (None, None) => drop(self.accounts_to_drop.insert(id)),
+        match account_reports.any_cell() {
+            Some(cell) => self.plan.conflicts.push(unserved_account_message(id, cell)),
+            None => drop(self.accounts_to_drop.insert(id)),
         }
     }
 
@@ -455,8 +448,7 @@ impl Planner<'_> {
     ) -> Result<(), StoreError> {
         let restrictions = read::restrictions(self.view, Some(id))?;
         for (cell, record) in read::moves::account_copies(self.view, id)? {
-            let can_list_copies = self.reports.get(&cell).is_some_and(|report| report.copies.is_some());
-            let is_absent = can_list_copies
+            let is_absent = self.reports.contains_key(&cell)
                 && !account_reports.copies.contains_key(&cell)
                 && !account_reports.reported_epochs.contains_key(&cell);
 
@@ -544,7 +536,6 @@ pub struct OwnershipReport {
     /// The accounts that the cell serves or has fenced. `None` if they are exactly those that the directory has for the
     /// cell.
     pub accounts: Option<BTreeMap<AccountId, Epoch>>,
-    /// `None` if the cell runs a build that cannot list its copies.
-    pub copies: Option<Vec<StoredCopy>>,
+    pub copies: Vec<StoredCopy>,
     pub configuration: StoredConfiguration,
 }

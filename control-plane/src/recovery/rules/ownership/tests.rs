@@ -25,7 +25,7 @@ fn recovering_fixture() -> DirectoryFixture {
 
 fn report(served_epoch: Option<u64>, copy: Option<StoredCopy>) -> OwnershipReport {
     let accounts = served_epoch.map(|epoch| (account_id(1), Epoch(epoch))).into_iter().collect();
-    OwnershipReport { accounts: Some(accounts), copies: Some(Vec::from_iter(copy)), ..OwnershipReport::default() }
+    OwnershipReport { accounts: Some(accounts), copies: Vec::from_iter(copy), ..OwnershipReport::default() }
 }
 
 fn copy(kind: CopyKind, epoch: u64, source_cell: Option<&str>) -> Option<StoredCopy> {
