@@ -8,13 +8,13 @@
 
 use super::{
     feed::{Feed, RowChange},
-    format::{V14, V15, V16},
+    format::{V15, V16},
     keys::{
         self,
-        row_types::{AccountRowType, BucketRowType},
+        row_types::{AccountRowType, BucketRowType, CredentialRowType},
     },
     record::{BlobId, Bucket, BucketId},
-    undo::{self, IDENTITY_KINDS},
+    undo,
 };
 use bulkhead_model::{AccountId, ClaimId, Epoch, Timestamp};
 use bulkhead_raft_store::{StateReader, StoreError};
@@ -237,40 +237,39 @@ impl ImportPage {
     pub fn required_formats(&self) -> impl Iterator<Item = u8> {
         let rows = self.rows.iter().chain(self.buckets.iter().flat_map(|bucket| &bucket.rows));
         rows.filter_map(|RowChange { family_index, key, value }| {
-            let is_queue_row = *family_index == keys::accounts::FAMILY.index
-                && AccountRowType::of(key).is_some_and(AccountRowType::is_queue_row);
-            let row_type_format = match BucketRowType::of(key).filter(|_| *family_index == keys::buckets::FAMILY.index)
-            {
-                Some(BucketRowType::Notifications | BucketRowType::Deduplication) => Some(V14),
-                Some(BucketRowType::Quota | BucketRowType::Import) => Some(V15),
-                Some(_) | None if needs_format_16(*family_index, key, value.as_deref()) => Some(V16),
-                Some(_) | None if is_queue_row && has_webhook_password(key, value.as_deref()) => Some(V15),
-                Some(_) | None => is_queue_row.then_some(V14),
-            };
-            value.as_ref().and_then(|value| value.first().copied()).max(row_type_format)
+            let value = value.as_deref();
+            let value_format = value.and_then(|value| value.first().copied());
+            value_format.max(row_type_format(*family_index, key)).max(content_format(*family_index, key, value))
         })
     }
 }
 
-/// Whether the row is the history of a bucket, or may contain a policy with the action for reading the undo log.
-fn needs_format_16(family_index: u8, key: &[u8], value: Option<&[u8]>) -> bool {
-    let may_have_policy = if family_index == keys::accounts::FAMILY.index {
-        match AccountRowType::of(key) {
-            Some(AccountRowType::BucketHistory) => return true,
-            Some(row_type) => IDENTITY_KINDS.contains(&row_type) || keys::restrictions::ROW_TYPES.contains(&row_type),
-            None => false,
-        }
+fn row_type_format(family_index: u8, key: &[u8]) -> Option<u8> {
+    if family_index == keys::accounts::FAMILY.index {
+        AccountRowType::of(key).map(AccountRowType::move_format)
+    } else if family_index == keys::buckets::FAMILY.index {
+        BucketRowType::of(key).map(BucketRowType::move_format)
+    } else if family_index == keys::credentials::FAMILY.index {
+        CredentialRowType::of(key).map(CredentialRowType::move_format)
     } else {
-        family_index == keys::credentials::FAMILY.index
-    };
-    may_have_policy && value.is_some_and(undo::mentions_read_action)
+        None
+    }
 }
 
-fn has_webhook_password(key: &[u8], value: Option<&[u8]>) -> bool {
-    let topic = value.filter(|_| AccountRowType::of(key) == Some(AccountRowType::Topic));
-    topic.is_some_and(|topic| {
-        crate::format::decode(topic).is_ok_and(|topic: crate::queue::topic::Topic| topic.has_password())
-    })
+/// Returns the format that a row needs because of text in it: a policy with the action for reading the undo log, or the
+/// password of a webhook.
+fn content_format(family_index: u8, key: &[u8], value: Option<&[u8]>) -> Option<u8> {
+    let account_row_type = AccountRowType::of(key).filter(|_| family_index == keys::accounts::FAMILY.index);
+    let may_have_policy = family_index == keys::credentials::FAMILY.index
+        || undo::identity_row_types()
+            .chain(keys::restrictions::ROW_TYPES)
+            .any(|row_type| Some(row_type) == account_row_type);
+    if may_have_policy && value.is_some_and(undo::mentions_read_action) {
+        return Some(V16);
+    }
+
+    let topic = value.filter(|_| account_row_type == Some(AccountRowType::Topic))?;
+    crate::format::decode(topic).is_ok_and(|topic: crate::queue::topic::Topic| topic.has_password()).then_some(V15)
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -11,13 +11,13 @@ use super::{
     format,
     keys::{
         self, accounts, buckets, entry_with_prefix,
-        row_types::{AccountRowType, BucketRowType},
+        row_types::{AccountRowType, BucketRowType, RewindRule},
     },
     lifecycle::Lifecycle,
     point_in_time::{ComparisonCursor, KeyComparison, PointInTimeBucket},
     record::{Bucket, Object},
     relocation,
-    undo::{self, IDENTITY_KINDS, UndoItem},
+    undo::{self, UndoItem},
 };
 use bulkhead_cell_limits::undo::{KEYS_COMPARED_PER_PAGE, REWIND_CHANGES_PER_PAGE, REWIND_PAGE_IDENTITIES_MAX};
 use bulkhead_model::{AccountId, ClaimId, Epoch, Timestamp, api::cell::RewindEffect};
@@ -234,7 +234,7 @@ pub fn changed_settings(
 ) -> Result<Vec<(BucketRowType, Option<Bytes>)>, StoreError> {
     let mut undo_cursor = view.cursor(keys::mixed_records::MIXED_RECORDS_FAMILY);
     let mut differences = Vec::new();
-    for kind in buckets::setting_row_types().filter(|kind| *kind != BucketRowType::Import) {
+    for kind in buckets::setting_row_types().filter(|kind| kind.rewind_rule() != RewindRule::Kept) {
         let current = past_bucket
             .id
             .map(|id| view.get(buckets::FAMILY, &buckets::setting_key(kind, id, &past_bucket.name)))
@@ -328,9 +328,10 @@ pub fn plan_page(
                         id: Some(current.id),
                         as_of: scope.target_time,
                     };
-                    if changed_settings(view, &past_bucket)?.iter().all(|(kind, _)| {
-                        matches!(kind, BucketRowType::Replication | BucketRowType::Notifications | BucketRowType::Quota)
-                    }) {
+                    if changed_settings(view, &past_bucket)?
+                        .iter()
+                        .all(|(kind, _)| kind.rewind_rule() == RewindRule::RestoredIfDeleted)
+                    {
                         return Ok(empty_page(next));
                     }
                     RewindEffect::Revert
@@ -393,7 +394,7 @@ fn plan_identities(
     let mut next = RewindPosition::Bucket { from: String::new() };
     let mut remaining_comparisons = KEYS_COMPARED_PER_PAGE;
 
-    'kinds: for kind in IDENTITY_KINDS.map(|tag| tag as u8).into_iter().filter(|kind| *kind >= first_kind) {
+    'kinds: for kind in undo::identity_row_types().map(|tag| tag as u8).filter(|kind| *kind >= first_kind) {
         let kind_prefix = keys::undo::kind_prefix(account, "", kind);
         undo_cursor
             .seek(&keys::undo::seek_key(&kind_prefix, if kind == first_kind { from.as_bytes() } else { b"" }))?;

@@ -16,7 +16,7 @@ use crate::{
     identity::{Identity, UserAccessKey},
     keys::{
         self, accounts, buckets, objects,
-        row_types::{AccountRowType, BucketRowType},
+        row_types::{AccountRowType, BucketRowType, RewindRule},
     },
     lifecycle::{Lifecycle, TransitionMinSize},
     move_state::MoveCommand,
@@ -337,11 +337,10 @@ impl Rewinder<'_, '_> {
         };
 
         for (row_type, value) in rewind::changed_settings(view, &bucket_at(target_time))? {
-            // Do not rewind the replication and notification rules of an existing bucket, because their destinations
-            // rely on them. Its quota is kept too, like that of the account.
+            // Rewinds that began before data format 14 also restore the replication rules of an existing bucket.
             let is_preserved = current_bucket.is_some()
-                && (matches!(row_type, BucketRowType::Notifications | BucketRowType::Quota)
-                    || (row_type == BucketRowType::Replication && self.rewind.has_data_loss_safeguards));
+                && row_type.rewind_rule() == RewindRule::RestoredIfDeleted
+                && (row_type != BucketRowType::Replication || self.rewind.has_data_loss_safeguards);
             if !is_preserved
                 && settings_changed_since_start.iter().all(|(changed_row_type, _)| *changed_row_type != row_type)
             {

@@ -6,12 +6,12 @@ use crate::{
     apply::restrictions::protective_settings,
     command::{CommandResponse, Rejection},
     format,
-    keys::{self, Row, accounts, buckets, entry_with_prefix, objects, row_types::AccountRowType},
-    record::{Bucket, BucketId, Object},
-    undo::{
-        IDENTITY_KINDS, OBJECT_KIND, PreviousValue, UndoCommand, UndoDays, UndoItem, UndoLog, UndoSize, UndoWindow,
-        existed_at,
+    keys::{
+        self, Row, accounts, buckets, entry_with_prefix, objects,
+        row_types::{AccountRowType, RewindRule},
     },
+    record::{Bucket, BucketId, Object},
+    undo::{OBJECT_KIND, PreviousValue, UndoCommand, UndoDays, UndoItem, UndoLog, UndoSize, UndoWindow, existed_at},
 };
 use bulkhead_cell_limits::undo::RECORDS_EXPIRED_PER_COMMAND;
 use bulkhead_model::{AccountId, Epoch, Timestamp};
@@ -187,7 +187,9 @@ fn changed_item(
     let is_covered = match family {
         objects::FAMILY => true,
         buckets::FAMILY => buckets::setting_row_types().any(|row_type| row_type as u8 == kind),
-        accounts::FAMILY => AccountRowType::of(row_key).is_some_and(|row_type| IDENTITY_KINDS.contains(&row_type)),
+        accounts::FAMILY => {
+            AccountRowType::of(row_key).is_some_and(|row_type| row_type.rewind_rule() == RewindRule::Restored)
+        }
         StateColumnFamily { .. } => false,
     };
 

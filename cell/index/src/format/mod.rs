@@ -89,22 +89,8 @@ pub const V15: u8 = 15;
 pub const V16: u8 = 16;
 /// The newest format that this build reads.
 pub const NEWEST_FORMAT: u8 = V16;
-/// The first format in which buckets can have versions.
-pub const VERSIONING_MIN_FORMAT: u8 = V4;
-/// The first format in which an account's capacity reservation can differ from its quota.
-pub const RESERVATIONS_MIN_FORMAT: u8 = V7;
-/// The first format in which one command sets all properties of an account.
-pub const SET_ACCOUNT_MIN_FORMAT: u8 = V9;
-/// The first format in which buckets can have access logs.
-pub const ACCESS_LOGGING_MIN_FORMAT: u8 = V9;
-/// The first format in which usage is counted by the hour.
-pub const METERING_MIN_FORMAT: u8 = V9;
-/// The first format in which new objects are encrypted.
-pub const ENCRYPTION_MIN_FORMAT: u8 = V10;
 /// The first format in which accounts can move between cells, together with their sessions and upload ids.
 pub const MOVES_MIN_FORMAT: u8 = V11;
-/// The first format in which accounts can be rewound.
-pub const UNDO_MIN_FORMAT: u8 = V12;
 /// The first format in which accounts can have standbys and backups, and buckets can be replicated.
 pub const REPLICATION_MIN_FORMAT: u8 = V13;
 

@@ -1,8 +1,13 @@
 //! The row types of the column families `accounts`, `credentials` and `buckets`. Each key in these families starts with
 //! a one-byte tag that identifies its row type. These tags are unrelated to S3 tags.
 //!
-//! Each row type must declare a [`RowCategory`], which determines whether its rows are copied when an account moves to
-//! another cell. The method `category` returns it.
+//! Each row type is declared as `Name = tag: category, move format, rewind rule, restricted item`. The methods with
+//! these names explain the columns. All of them affect what replicas write, so those of a released type never change.
+
+use crate::restrictions::ConfigItemKind::{
+    self, AccessKey, BucketAccess, BucketTags, Group, IdentityProvider, KeyAlias, KmsKey, Lifecycle, Logging,
+    Notifications, Policy, Queue, Replication, Role, Topic, User,
+};
 
 /// Determines whether rows move with their account to another cell.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -19,8 +24,20 @@ pub enum RowCategory {
     CellLocal,
 }
 
+/// What a rewind does with the rows of a type.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum RewindRule {
+    /// The rows get their earlier values again.
+    Restored,
+    /// A bucket that still exists keeps its setting, and a recreated bucket gets its earlier one. Only for the rows of
+    /// buckets.
+    RestoredIfDeleted,
+    /// The rows keep their current values.
+    Kept,
+}
+
 macro_rules! row_types {
-    ($(#[$doc:meta])* $name:ident { $($kind:ident = $tag:literal: $category:ident,)+ }) => {
+    ($(#[$doc:meta])* $name:ident { $($kind:ident = $tag:literal: $category:ident, $format:literal, $rewind:ident, $item:expr;)+ }) => {
         $(#[$doc])*
         #[derive(Debug, Clone, Copy, PartialEq, Eq)]
         #[repr(u8)]
@@ -35,8 +52,25 @@ macro_rules! row_types {
                 match key.first()? { $($tag => Some(Self::$kind),)+ _ => None }
             }
 
+            /// Whether moves, standbys and backups copy these rows.
             pub fn category(self) -> RowCategory {
                 match self { $(Self::$kind => RowCategory::$category),+ }
+            }
+
+            /// The lowest data format of a command that imports or deletes such a row in a move. Moves began with format
+            /// 11. A new type needs the format that adds it, because a build rejects row types that it does not know.
+            pub fn move_format(self) -> u8 {
+                match self { $(Self::$kind => $format),+ }
+            }
+
+            pub fn rewind_rule(self) -> RewindRule {
+                match self { $(Self::$kind => RewindRule::$rewind),+ }
+            }
+
+            /// The kind of configuration item that these rows store, if restrictions apply to them. That is needed if
+            /// a row can grant access, send data or delete data, so that a recovery does not undo its removal.
+            pub fn restricted_item(self) -> Option<ConfigItemKind> {
+                match self { $(Self::$kind => $item),+ }
             }
         }
     };
@@ -45,45 +79,46 @@ macro_rules! row_types {
 row_types! {
     /// The kinds of rows in the family `accounts`. The account's id follows the tag. `Paused` and `Withdrawn` rows hold
     /// configuration that a restriction has suspended or removed. `Deliveries` rows hold a `ReplicationSummary`.
+    ///
+    /// A rewind never restores a deleted named key or access key.
     AccountRowType {
-        Record = 1: Tenant,
-        Totals = 2: CellLocal,
-        Limits = 3: Tenant,
-        Settings = 4: Tenant,
-        Revision = 5: Tenant,
-        User = 6: Tenant,
-        Group = 7: Tenant,
-        Policy = 8: Tenant,
-        Role = 9: Tenant,
-        Provider = 10: Tenant,
-        MeteredHour = 11: Usage,
-        MeteredBucket = 12: Usage,
-        MeteredTraffic = 13: Usage,
-        AccountKey = 14: Tenant,
-        NamedKey = 15: Tenant,
-        Alias = 16: Tenant,
-        Secret = 17: Tenant,
-        UndoDays = 18: Tenant,
-        KeyRegion = 19: Tenant,
-        Queue = 20: Tenant,
-        Topic = 21: Tenant,
-        QueueActivity = 22: Tenant,
-        Listeners = 23: Tenant,
-        Backlog = 24: CellLocal,
-        MessageTotals = 25: CellLocal,
-        Message = 26: Messages,
-        Schedule = 27: CellLocal,
-        Restriction = 28: Tenant,
-        Paused = 29: Tenant,
-        Withdrawn = 30: Tenant,
-        Deliveries = 31: Tenant,
-        BucketHistory = 32: Tenant,
+        Record = 1: Tenant, 11, Kept, None;
+        Totals = 2: CellLocal, 11, Kept, None;
+        Limits = 3: Tenant, 11, Kept, None;
+        Settings = 4: Tenant, 11, Kept, None;
+        Revision = 5: Tenant, 11, Kept, None;
+        User = 6: Tenant, 11, Restored, Some(User);
+        Group = 7: Tenant, 11, Restored, Some(Group);
+        Policy = 8: Tenant, 11, Restored, Some(Policy);
+        Role = 9: Tenant, 11, Restored, Some(Role);
+        Provider = 10: Tenant, 11, Restored, Some(IdentityProvider);
+        MeteredHour = 11: Usage, 11, Kept, None;
+        MeteredBucket = 12: Usage, 11, Kept, None;
+        MeteredTraffic = 13: Usage, 11, Kept, None;
+        AccountKey = 14: Tenant, 11, Kept, None;
+        NamedKey = 15: Tenant, 11, Kept, Some(KmsKey);
+        Alias = 16: Tenant, 11, Kept, Some(KeyAlias);
+        Secret = 17: Tenant, 11, Kept, None;
+        UndoDays = 18: Tenant, 11, Kept, None;
+        KeyRegion = 19: Tenant, 11, Kept, None;
+        Queue = 20: Tenant, 14, Kept, Some(Queue);
+        Topic = 21: Tenant, 14, Kept, Some(Topic);
+        QueueActivity = 22: Tenant, 14, Kept, None;
+        Listeners = 23: Tenant, 14, Kept, None;
+        Backlog = 24: CellLocal, 14, Kept, None;
+        MessageTotals = 25: CellLocal, 14, Kept, None;
+        Message = 26: Messages, 14, Kept, None;
+        Schedule = 27: CellLocal, 14, Kept, None;
+        Restriction = 28: Tenant, 11, Kept, None;
+        Paused = 29: Tenant, 11, Kept, None;
+        Withdrawn = 30: Tenant, 11, Kept, None;
+        Deliveries = 31: Tenant, 11, Kept, None;
+        BucketHistory = 32: Tenant, 16, Kept, None;
     }
 }
 
 impl AccountRowType {
-    /// Whether rows of this type belong to queues or topics. Builds that cannot read data format 14 do not recognize
-    /// these types.
+    /// Whether rows of this type belong to queues or topics.
     pub fn is_queue_row(self) -> bool {
         (Self::Queue as u8..=Self::Schedule as u8).contains(&(self as u8))
     }
@@ -93,34 +128,57 @@ row_types! {
     /// The kinds of rows in the family `credentials`. In rows of the category `Tenant`, the access key id follows the
     /// tag.
     CredentialRowType {
-        Credential = 1: Tenant,
-        ByAccount = 2: CellLocal,
-        UserKey = 3: Tenant,
-        KeyUse = 4: Tenant,
-        ByPublicId = 5: CellLocal,
+        Credential = 1: Tenant, 11, Kept, None;
+        ByAccount = 2: CellLocal, 11, Kept, None;
+        UserKey = 3: Tenant, 11, Kept, Some(AccessKey);
+        KeyUse = 4: Tenant, 11, Kept, None;
+        ByPublicId = 5: CellLocal, 11, Kept, None;
     }
 }
 
 row_types! {
     /// The kinds of rows in the family `buckets`. In rows of the category `Tenant`, the bucket id follows the tag,
     /// except that `ByName` is followed by the name.
+    ///
+    /// A rewind keeps the replication and notification rules of an existing bucket, because their destinations rely on
+    /// them. It keeps the quota too, like that of the account.
     BucketRowType {
-        ByName = 1: Tenant,
-        ByOwner = 2: CellLocal,
-        State = 3: CellLocal,
-        Fence = 4: CellLocal,
-        Tags = 5: Tenant,
-        Lifecycle = 6: Tenant,
-        Report = 7: CellLocal,
-        Access = 8: Tenant,
-        Cors = 9: Tenant,
-        Website = 10: Tenant,
-        Digest = 11: CellLocal,
-        Logging = 12: Tenant,
-        Replication = 13: Tenant,
-        Notifications = 14: Tenant,
-        Deduplication = 15: Tenant,
-        Quota = 16: Tenant,
-        Import = 17: Tenant,
+        ByName = 1: Tenant, 11, Restored, None;
+        ByOwner = 2: CellLocal, 11, Kept, None;
+        State = 3: CellLocal, 11, Kept, None;
+        Fence = 4: CellLocal, 11, Kept, None;
+        Tags = 5: Tenant, 11, Restored, Some(BucketTags);
+        Lifecycle = 6: Tenant, 11, Restored, Some(Lifecycle);
+        Report = 7: CellLocal, 11, Kept, None;
+        Access = 8: Tenant, 11, Restored, Some(BucketAccess);
+        Cors = 9: Tenant, 11, Restored, None;
+        Website = 10: Tenant, 11, Restored, None;
+        Digest = 11: CellLocal, 11, Kept, None;
+        Logging = 12: Tenant, 11, Restored, Some(Logging);
+        Replication = 13: Tenant, 11, RestoredIfDeleted, Some(Replication);
+        Notifications = 14: Tenant, 14, RestoredIfDeleted, Some(Notifications);
+        Deduplication = 15: Tenant, 14, Restored, None;
+        Quota = 16: Tenant, 15, RestoredIfDeleted, None;
+        Import = 17: Tenant, 15, Kept, None;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn rewind_rules_are_among_those_that_rewinds_implement() {
+        for row_type in AccountRowType::ALL {
+            let is_restored_identity =
+                row_type.rewind_rule() == RewindRule::Restored && row_type.category() == RowCategory::Tenant;
+            assert!(is_restored_identity || row_type.rewind_rule() == RewindRule::Kept, "{row_type:?}");
+        }
+        for row_type in BucketRowType::ALL.iter().filter(|row_type| row_type.category() != RowCategory::Tenant) {
+            assert_eq!(row_type.rewind_rule(), RewindRule::Kept, "{row_type:?}");
+        }
+        for row_type in CredentialRowType::ALL {
+            assert_eq!(row_type.rewind_rule(), RewindRule::Kept, "{row_type:?}");
+        }
     }
 }

@@ -14,7 +14,10 @@ pub use expiry::{DiskShortage, bytes_max_during_shortage, due_commands};
 
 use super::{
     format,
-    keys::{self, entry_with_prefix, row_types::AccountRowType},
+    keys::{
+        self, entry_with_prefix,
+        row_types::{AccountRowType, RewindRule},
+    },
     record::ObjectHead,
     rewind::{RewindPage, RewindScope},
 };
@@ -30,15 +33,11 @@ use std::time::Duration;
 /// The [`UndoItem::kind`] of a current object. For all other items, the kind is the one-byte row type that starts their
 /// key.
 pub const OBJECT_KIND: u8 = 0;
-/// The account-level rows that the log covers. Access keys and named keys are excluded: once deleted, they are never
-/// restored.
-pub const IDENTITY_KINDS: [AccountRowType; 5] = [
-    AccountRowType::User,
-    AccountRowType::Group,
-    AccountRowType::Policy,
-    AccountRowType::Role,
-    AccountRowType::Provider,
-];
+
+/// Returns the types of the account-level rows that the log covers, in the order of their tags.
+pub fn identity_row_types() -> impl Iterator<Item = AccountRowType> {
+    AccountRowType::ALL.iter().copied().filter(|row_type| row_type.rewind_rule() == RewindRule::Restored)
+}
 
 /// Identifies a row of an account. Buckets are identified by name, so that a recreated bucket shares the history of the
 /// deleted one.

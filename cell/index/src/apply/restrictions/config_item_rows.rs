@@ -13,26 +13,17 @@ use crate::{
 use bulkhead_model::AccountId;
 use bulkhead_raft_store::{StateColumnFamily, StoreError};
 
-/// Policies and groups are listed first, because they must be processed before the users and roles that inherit from
-/// them.
-const ACCOUNT_ITEM_ROW_TYPES: [(AccountRowType, ConfigItemKind); 9] = [
-    (AccountRowType::Policy, ConfigItemKind::Policy),
-    (AccountRowType::Group, ConfigItemKind::Group),
-    (AccountRowType::User, ConfigItemKind::User),
-    (AccountRowType::Role, ConfigItemKind::Role),
-    (AccountRowType::Provider, ConfigItemKind::IdentityProvider),
-    (AccountRowType::NamedKey, ConfigItemKind::KmsKey),
-    (AccountRowType::Alias, ConfigItemKind::KeyAlias),
-    (AccountRowType::Queue, ConfigItemKind::Queue),
-    (AccountRowType::Topic, ConfigItemKind::Topic),
-];
-const BUCKET_ITEM_ROW_TYPES: [(BucketRowType, ConfigItemKind); 6] = [
-    (BucketRowType::Logging, ConfigItemKind::Logging),
-    (BucketRowType::Tags, ConfigItemKind::BucketTags),
-    (BucketRowType::Notifications, ConfigItemKind::Notifications),
-    (BucketRowType::Access, ConfigItemKind::BucketAccess),
-    (BucketRowType::Replication, ConfigItemKind::Replication),
-    (BucketRowType::Lifecycle, ConfigItemKind::Lifecycle),
+/// The order in which the items of an account or a bucket are processed. Any other kind comes last. Policies and groups
+/// must be processed before the users and roles that inherit from them.
+const PROCESSING_ORDER: [ConfigItemKind; 8] = [
+    ConfigItemKind::Policy,
+    ConfigItemKind::Group,
+    ConfigItemKind::Logging,
+    ConfigItemKind::BucketTags,
+    ConfigItemKind::Notifications,
+    ConfigItemKind::BucketAccess,
+    ConfigItemKind::Replication,
+    ConfigItemKind::Lifecycle,
 ];
 /// The length of the one-byte row type and the account id at the start of a key.
 const ACCOUNT_PREFIX_LEN: usize = 9;
@@ -54,25 +45,24 @@ impl ConfigItemRow {
     ) -> Result<Option<Self>, StoreError> {
         let row = |account, item| Self { account, item, family, key: key.to_vec() };
         if family == accounts::FAMILY
-            && let Some((_, kind)) =
-                ACCOUNT_ITEM_ROW_TYPES.iter().find(|(row_type, _)| AccountRowType::of(key) == Some(*row_type))
+            && let Some(kind) = AccountRowType::of(key).and_then(AccountRowType::restricted_item)
         {
-            return Ok(Some(row(parse_account(key)?, ConfigItem::new(*kind, &key[ACCOUNT_PREFIX_LEN..]))));
+            return Ok(Some(row(parse_account(key)?, ConfigItem::new(kind, &key[ACCOUNT_PREFIX_LEN..]))));
         }
 
         if family == buckets::FAMILY
-            && let Some((_, kind)) =
-                BUCKET_ITEM_ROW_TYPES.iter().find(|(row_type, _)| BucketRowType::of(key) == Some(*row_type))
+            && let Some(kind) = BucketRowType::of(key).and_then(BucketRowType::restricted_item)
         {
             let state = transaction.get_or_previous(&buckets::state(buckets::parse_id(&key[1..])?))?;
-            return Ok(state.map(|state| row(state.owner, ConfigItem::new(*kind, state.name))));
+            return Ok(state.map(|state| row(state.owner, ConfigItem::new(kind, state.name))));
         }
 
-        if family == credentials::FAMILY && CredentialRowType::of(key) == Some(CredentialRowType::UserKey) {
+        if family == credentials::FAMILY
+            && let Some(kind) = CredentialRowType::of(key).and_then(CredentialRowType::restricted_item)
+        {
             let credential =
                 transaction.get_or_previous(&credentials::by_access_key(&credentials::parse_access_key(&key[1..])?))?;
-            return Ok(credential
-                .map(|credential| row(credential.account, ConfigItem::new(ConfigItemKind::AccessKey, &key[1..]))));
+            return Ok(credential.map(|credential| row(credential.account, ConfigItem::new(kind, &key[1..]))));
         }
 
         Ok(None)
@@ -85,7 +75,9 @@ impl ConfigItemRow {
         account: AccountId,
         item: ConfigItem,
     ) -> Result<Option<Self>, StoreError> {
-        if let Some((row_type, _)) = ACCOUNT_ITEM_ROW_TYPES.iter().find(|(_, kind)| *kind == item.kind) {
+        if let Some(row_type) =
+            AccountRowType::ALL.iter().find(|row_type| row_type.restricted_item() == Some(item.kind))
+        {
             let key = [accounts::row_type_prefix(*row_type, account), item.name.clone()].concat();
             return Ok(Some(Self { account, item, family: accounts::FAMILY, key }));
         }
@@ -107,8 +99,8 @@ impl ConfigItemRow {
 
         let name = buckets::parse_name(&item.name)?;
         let bucket = transaction.get(&buckets::by_name(&name))?.filter(|bucket| bucket.owner == account);
-        let row_type = BUCKET_ITEM_ROW_TYPES.iter().find(|(_, kind)| *kind == item.kind);
-        let key = bucket.zip(row_type).map(|(bucket, (row_type, _))| buckets::setting_key(*row_type, bucket.id, &name));
+        let row_type = BucketRowType::ALL.iter().find(|row_type| row_type.restricted_item() == Some(item.kind));
+        let key = bucket.zip(row_type).map(|(bucket, row_type)| buckets::setting_key(*row_type, bucket.id, &name));
         Ok(key.map(|key| Self { account, item, family: buckets::FAMILY, key }))
     }
 
@@ -116,7 +108,7 @@ impl ConfigItemRow {
     pub fn list_for_account(transaction: &Transaction<'_>, account: AccountId) -> Result<Vec<Self>, StoreError> {
         let mut items = Vec::new();
         let mut cursor = transaction.cursor(accounts::FAMILY);
-        for (row_type, kind) in ACCOUNT_ITEM_ROW_TYPES {
+        for (row_type, kind) in item_row_types(AccountRowType::ALL, AccountRowType::restricted_item) {
             let prefix = accounts::row_type_prefix(row_type, account);
             cursor.seek(&prefix)?;
             while let Some((name, _)) = entry_with_prefix(&*cursor, &prefix) {
@@ -125,14 +117,22 @@ impl ConfigItemRow {
             }
         }
 
+        let bucket_row_types = item_row_types(BucketRowType::ALL, BucketRowType::restricted_item);
         for (name, _) in account_scan::buckets(transaction.view_before_command(), account)? {
-            items.extend(BUCKET_ITEM_ROW_TYPES.map(|(_, kind)| ConfigItem::new(kind, &name)));
+            items.extend(bucket_row_types.iter().map(|(_, kind)| ConfigItem::new(*kind, &name)));
         }
         for key in account_scan::access_key_ids(transaction.view_before_command(), account, &[], usize::MAX)? {
             items.push(ConfigItem::new(ConfigItemKind::AccessKey, key.as_str()));
         }
         items.into_iter().filter_map(|item| Self::for_item(transaction, account, item).transpose()).collect()
     }
+}
+
+/// Returns the row types that store items, each with the kind of its items, in the [`PROCESSING_ORDER`].
+fn item_row_types<T: Copy>(row_types: &[T], item_kind: fn(T) -> Option<ConfigItemKind>) -> Vec<(T, ConfigItemKind)> {
+    let mut items: Vec<_> = row_types.iter().filter_map(|row_type| Some((*row_type, item_kind(*row_type)?))).collect();
+    items.sort_by_key(|(_, kind)| PROCESSING_ORDER.iter().position(|listed| listed == kind).unwrap_or(usize::MAX));
+    items
 }
 
 /// Returns the account id in a key of the column family `accounts`.
