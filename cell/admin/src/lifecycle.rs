@@ -80,8 +80,8 @@ mod tests {
     use bulkhead_cell_index::{
         command::{BucketChange, Command},
         lifecycle::{LifecycleRule, ObjectFilter, TransitionMinSize},
-        testing::{TestIndex, account},
     };
+    use bulkhead_index_testing::{TestIndex, account};
 
     fn create_bucket_with_rules(test_index: &mut TestIndex, name: &str, owner: u64) -> BucketId {
         let bucket = test_index.create_bucket(name, owner);

@@ -105,9 +105,9 @@ mod tests {
     use bulkhead_cell_index::{
         command::{BucketChange, Command, CommandResponse, DeleteObject, PutObject, Rejection},
         record::BucketId,
-        testing::{TestIndex, account},
         version::{ClientVersionId, VersionId},
     };
+    use bulkhead_index_testing::{TestIndex, account};
 
     const DAY_MS: u64 = 24 * 60 * 60 * 1000;
 

@@ -67,7 +67,8 @@ pub(super) async fn continue_purge(
 #[cfg(test)]
 mod tests {
     use crate::tests::{ACCOUNT_PATH, TestNode};
-    use bulkhead_cell_index::{command::Command, record::AccountSettingsRecord, testing::account};
+    use bulkhead_cell_index::{command::Command, record::AccountSettingsRecord};
+    use bulkhead_index_testing::account;
     use http::{Method, StatusCode};
 
     #[tokio::test(flavor = "multi_thread")]

@@ -12,8 +12,8 @@ use bulkhead_cell_chunks::{
     payload::{Chunk, Payload},
     peer_transport::LoopbackTransport,
 };
-use bulkhead_cell_index::testing::create_bucket;
 use bulkhead_cell_jobs::Job;
+use bulkhead_index_testing::create_bucket;
 use bulkhead_model::{
     AccountId, Blueprint, ClaimId,
     api::{

@@ -134,7 +134,7 @@ pub fn usage<R: StateReader + ?Sized>(view: &R) -> Result<ErasureCodingUsage, St
 }
 
 /// The size of the copies and shards of one blob.
-pub(crate) fn raw_bytes(len: u64, coded: Option<CodedBlob>) -> u64 {
+pub fn raw_bytes(len: u64, coded: Option<CodedBlob>) -> u64 {
     match coded {
         None => COPIES_PER_CHUNK * len,
         Some(CodedBlob { scheme, phase: CodingPhase::CopiesAndShards, .. }) => {

@@ -50,7 +50,6 @@ pub mod rewind;
 pub mod secrets;
 pub mod sharing;
 pub mod storage_class;
-pub mod testing;
 pub mod traffic;
 pub mod transition;
 pub mod undo;
@@ -63,3 +62,10 @@ pub mod website;
 
 #[cfg(test)]
 mod golden;
+
+// As a dependency, the test helpers would use the types of a second copy of this crate.
+#[cfg(test)]
+extern crate self as bulkhead_cell_index;
+#[cfg(test)]
+#[path = "../testing/src/lib.rs"]
+pub mod testing;

@@ -241,9 +241,9 @@ mod tests {
     use bulkhead_cell_index::{
         command::{BucketChange, PutObject},
         record::AccountSettingsRecord,
-        testing::{TestIndex, account, create_upload, delete_objects, upload_id},
         version::{Retention, RetentionMode, VersionAttributes},
     };
+    use bulkhead_index_testing::{TestIndex, account, create_upload, delete_objects, upload_id};
     use bulkhead_model::Timestamp;
     use bulkhead_service::env::Clock;
 

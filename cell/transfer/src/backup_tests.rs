@@ -11,7 +11,6 @@ use bulkhead_cell_index::{
     identity::AccountConfigChange,
     named_key::{KeyState, NamedKey},
     record::{Layout, Object},
-    testing::{account, create_bucket, put_account},
 };
 use bulkhead_cell_limits::moves::VERIFY_BYTES_PER_CALL;
 use bulkhead_cell_ops::{
@@ -21,6 +20,7 @@ use bulkhead_cell_ops::{
     put_object,
     range::chunk_id,
 };
+use bulkhead_index_testing::{account, create_bucket, put_account};
 use bulkhead_model::Timestamp;
 use bulkhead_service::{Env, auth::Token};
 use bulkhead_transfer::{

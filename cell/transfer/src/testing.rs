@@ -4,11 +4,12 @@
 use bulkhead_cell_chunks::{
     ChunkStore, LocalStoreConfig, Topology, disk::FaultyDisk, peer_transport::LoopbackTransport,
 };
-use bulkhead_cell_index::{apply::IndexStateMachine, format::NEWEST_FORMAT, index::IndexHandle, testing::account};
+use bulkhead_cell_index::{apply::IndexStateMachine, format::NEWEST_FORMAT, index::IndexHandle};
 use bulkhead_cell_ops::{
     AuthorizationContext, Caller, NodeContext, control_plane_client::ControlPlaneClient, encryption::Keyring,
     get_object,
 };
+use bulkhead_index_testing::account;
 use bulkhead_model::{Blueprint, NodeId, RequestId, api::cell::Member};
 use bulkhead_raft_store::{Replica, ReplicaConfig};
 use bulkhead_service::{

@@ -12,11 +12,11 @@ use bulkhead_cell_index::{
     format,
     list::ListQuery,
     record::{BlobId, BucketId, ContentHeaders, Etag, Layout, UploadEpoch},
-    testing::{account, create_bucket, put_account},
     version::VersionAttributes,
     view::IndexView,
 };
 use bulkhead_cell_limits::{LEGACY_OUTCOMES_MAX, OUTCOME_RETENTION_TICKS};
+use bulkhead_index_testing::{account, create_bucket, put_account};
 use bulkhead_model::{Blueprint, NodeId, RequestId, Timestamp};
 use bulkhead_raft_store::unreplicated::{BlocksRead, StoreMemoryUsage, UnreplicatedStore};
 use bulkhead_service::env::Rng;

@@ -9,9 +9,9 @@ use bulkhead_cell_index::{
     apply::IndexStateMachine,
     command::{Command, CommandEnvelope, CommandResponse, Outcome},
     format, keys,
-    testing::{START_TIME, TestIndex, create_bucket, put_account},
 };
 use bulkhead_cell_limits::{OUTCOME_RETENTION_TICKS, TICK_INTERVAL, TICK_POLL_INTERVAL};
+use bulkhead_index_testing::{START_TIME, TestIndex, create_bucket, put_account};
 use bulkhead_model::{Blueprint, NodeId, RequestId, Timestamp};
 use bulkhead_raft_store::{ResourceLimits, unreplicated::UnreplicatedStore};
 use bulkhead_service::env::{Clock, Rng};

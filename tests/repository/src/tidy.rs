@@ -15,7 +15,7 @@ const FILE_LINES_MAX: usize = 600;
 const SHARED_CRATES: &str = "fuzzing model s3 policy service raft-store transfer md5 pieces oidc";
 
 /// The directory of each crate, and the workspace crates that it and its tests may depend on.
-const ALLOWED_DEPENDENCIES: [(&str, &[&str]); 37] = [
+const ALLOWED_DEPENDENCIES: [(&str, &[&str]); 38] = [
     ("crates/fuzzing", &[]),
     ("crates/model", &["fuzzing"]),
     ("crates/md5", &[]),
@@ -35,15 +35,19 @@ const ALLOWED_DEPENDENCIES: [(&str, &[&str]); 37] = [
     ("router/dns", &["model service router"]),
     ("cell/limits", &[SHARED_CRATES]),
     ("cell/index", &[SHARED_CRATES, "cell-limits"]),
+    ("cell/index/testing", &["model raft-store cell-index"]),
     ("cell/chunks", &[SHARED_CRATES, "cell-limits"]),
     ("cell/admission", &[SHARED_CRATES, "cell-limits"]),
-    ("cell/ops", &[SHARED_CRATES, "cell-limits cell-index cell-chunks cell-admission"]),
+    ("cell/ops", &[SHARED_CRATES, "cell-limits cell-index cell-chunks cell-admission index-testing"]),
     ("cell/s3", &[SHARED_CRATES, "cell-limits cell-index cell-admission cell-ops"]),
-    ("cell/jobs", &[SHARED_CRATES, "cell-limits cell-index cell-chunks cell-admission cell-ops"]),
-    ("cell/transfer", &[SHARED_CRATES, "cell-limits cell-index cell-chunks cell-ops"]),
+    ("cell/jobs", &[SHARED_CRATES, "cell-limits cell-index cell-chunks cell-admission cell-ops index-testing"]),
+    ("cell/transfer", &[SHARED_CRATES, "cell-limits cell-index cell-chunks cell-ops index-testing"]),
     (
         "cell/admin",
-        &[SHARED_CRATES, "cell-limits cell-index cell-chunks cell-admission cell-ops cell-jobs cell-transfer"],
+        &[
+            SHARED_CRATES,
+            "cell-limits cell-index cell-chunks cell-admission cell-ops cell-jobs cell-transfer index-testing",
+        ],
     ),
     ("cell", &[SHARED_CRATES, CELL_CRATES, "router s3-client"]),
     // The router and the cell do not depend on this crate, so that a change to the operator API recompiles neither.
@@ -72,8 +76,7 @@ const ALLOWED_DEPENDENCIES: [(&str, &[&str]); 37] = [
         &[SHARED_CRATES, CELL_CRATES, "api pieces cell router control-plane hosting worker cli import loadtest"],
     ),
 ];
-const CELL_CRATES: &str =
-    "cell-limits cell-index cell-chunks cell-admission cell-ops cell-s3 cell-jobs cell-transfer cell-admin";
+const CELL_CRATES: &str = "cell-limits cell-index cell-chunks cell-admission cell-ops cell-s3 cell-jobs cell-transfer cell-admin index-testing";
 
 /// The dependencies in [`ALLOWED_DEPENDENCIES`] that are allowed only as dev-dependencies.
 const TEST_ONLY_DEPENDENCIES: [(&str, &str); 2] = [("control-plane", "agent"), ("control-plane/agent", "worker")];
@@ -242,7 +245,8 @@ fn crates_depend_only_in_the_allowed_direction() {
 
 #[test]
 fn test_only_dependencies_are_dev_dependencies() {
-    for (dir, name) in TEST_ONLY_DEPENDENCIES {
+    let test_helpers = ALLOWED_DEPENDENCIES.map(|(dir, _)| (dir, "index-testing"));
+    for (dir, name) in TEST_ONLY_DEPENDENCIES.into_iter().chain(test_helpers) {
         let manifest =
             fs::read_to_string(workspace_root().join(dir).join("Cargo.toml")).expect("a crate has a manifest");
         let mut sections = manifest.split("\n[").filter(|section| !section.starts_with("dev-dependencies]"));

@@ -11,12 +11,9 @@ use crate::{
     recorder, workload,
     world::CellSimulation,
 };
-use bulkhead_cell_index::{
-    keys::inline,
-    record::BlobId,
-    testing::{consistency, sharing},
-};
+use bulkhead_cell_index::{keys::inline, record::BlobId};
 use bulkhead_cell_ops::etag;
+use bulkhead_index_testing::{consistency, sharing};
 use bulkhead_loadtest::client::{MultipartUpload, Part, Payload, RawRequest, WriteCondition};
 use bulkhead_model::AccountId;
 use bulkhead_raft_store::StateReader;

@@ -6,8 +6,8 @@ use bulkhead_cell_index::{
     command::{BucketChange, Command},
     identity::{self, AccountConfigChange, AccountConfigRevision, InlinePolicy, ManagedPolicy, PolicyVersion},
     record::{AccountSettingsRecord, BucketId},
-    testing::{TestIndex, account},
 };
+use bulkhead_index_testing::{TestIndex, account};
 use bulkhead_policy::{Key, Policy, ValueType};
 use cell::Requester::{Anonymous, Root, User};
 

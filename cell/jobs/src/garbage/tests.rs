@@ -8,10 +8,10 @@ use bulkhead_cell_index::{
     command::{CommandEnvelope, CommandResponse, Outcome},
     format,
     record::{BucketId, Layout},
-    testing::{build_put, create_bucket, delete_objects, put_account},
     view::IndexView,
 };
 use bulkhead_cell_limits::UPLOAD_EPOCHS_PER_NODE_MAX;
+use bulkhead_index_testing::{build_put, create_bucket, delete_objects, put_account};
 use bulkhead_model::blueprint::Capacity;
 use bulkhead_raft_store::{MemoryStore, StateMachine as _};
 use proptest::prelude::*;

@@ -5,10 +5,10 @@ use bulkhead_cell_index::{
     command::{BucketChange, PutObject},
     lifecycle::{Expiration, LifecycleRule, NoncurrentExpiration, ObjectFilter, TransitionMinSize},
     storage_class::StorageClass::{DeepArchive, Glacier, StandardIa},
-    testing::{TestIndex, create_upload, delete_objects, upload_id},
     transition::{Transition, TransitionSchedule},
     version::VersionAttributes,
 };
+use bulkhead_index_testing::{TestIndex, create_upload, delete_objects, upload_id};
 
 const HOUR_MS: u64 = 60 * 60 * 1000;
 const DAY_MS: u64 = 24 * HOUR_MS;

@@ -10,11 +10,13 @@ use bulkhead_cell_index::{
     lifecycle::DayLength,
     named_key::{KeyDeletionSchedule, KeyRotation, KeyState, NamedKey},
     record::BucketId,
-    testing::{TestIndex, account, complete_upload, create_upload, named_keys::test_named_key, upload_id},
     version::{Retention, RetentionMode, VersionAttributes},
 };
 use bulkhead_cell_limits::named_keys::KEY_VERSIONS_MAX;
 use bulkhead_cell_ops::encryption::{Secret, UnwrappedAccountKey};
+use bulkhead_index_testing::{
+    TestIndex, account, complete_upload, create_upload, named_keys::test_named_key, upload_id,
+};
 use bulkhead_model::Timestamp;
 use bulkhead_service::env::Rng;
 

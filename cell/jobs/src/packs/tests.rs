@@ -10,9 +10,11 @@ use bulkhead_cell_index::{
     record::{BucketId, Layout},
     relocation::{BlobReplacement, ByteRanges, PackCommand},
     sharing::{self, BlobReferences, SharedWriteCommand},
-    testing::{MIB, TestIndex, account, build_put, consistency::assert_consistent, delete_objects, undo},
 };
 use bulkhead_cell_limits::packs::{RELOCATED_VERSIONS_PER_COMMAND, SCAN_FIRST_VERSION_BYTES, SCAN_MEMORY_BYTES_MAX};
+use bulkhead_index_testing::{
+    MIB, TestIndex, account, build_put, consistency::assert_consistent, delete_objects, undo,
+};
 use std::{collections::BTreeSet, ops::Range};
 
 const ACCOUNT_KEY_ID: AccountKeyId = AccountKeyId([1; 8]);

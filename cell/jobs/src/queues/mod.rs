@@ -156,7 +156,7 @@ impl RoundRobinSchedule {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use bulkhead_cell_index::testing::account;
+    use bulkhead_index_testing::account;
 
     #[test]
     fn accounts_alternate_regardless_of_their_number_of_queues() {

@@ -10,14 +10,12 @@ use bulkhead_cell_index::{
     keys::{self, Row},
     metering::StorageMeter,
     record::{BlobId, BucketId, UploadEpoch, Usage},
-    testing::{
-        MIB, TestIndex, delete_bucket, delete_objects,
-        undo::{
-            DAY, advance_time, expire_due_undo_records, run_rewind, undo_log_size, whole_account_scope, with_undo_log,
-        },
-    },
     version::BucketMode,
     view::IndexView,
+};
+use bulkhead_index_testing::{
+    MIB, TestIndex, delete_bucket, delete_objects,
+    undo::{DAY, advance_time, expire_due_undo_records, run_rewind, undo_log_size, whole_account_scope, with_undo_log},
 };
 use bulkhead_model::{AccountId, Timestamp, erasure::ErasureScheme};
 use bulkhead_raft_store::{MemoryStore, Mutation};

@@ -62,10 +62,8 @@ fn version_associated_data(key: NamedKeyId, version: usize) -> Vec<u8> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use bulkhead_cell_index::{
-        encryption::AccountKeyId,
-        testing::{account, named_keys::test_named_key},
-    };
+    use bulkhead_cell_index::encryption::AccountKeyId;
+    use bulkhead_index_testing::{account, named_keys::test_named_key};
 
     fn account_key(byte: u8) -> UnwrappedAccountKey {
         UnwrappedAccountKey { account: account(1), id: AccountKeyId([byte; 8]), secret: Secret::new([byte; 32]) }

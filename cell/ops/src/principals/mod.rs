@@ -255,8 +255,8 @@ mod tests {
     use bulkhead_cell_index::{
         command::Command,
         identity::{AccountConfigChange, Role},
-        testing::{TestIndex, account},
     };
+    use bulkhead_index_testing::{TestIndex, account};
     use bulkhead_model::Timestamp;
     use bulkhead_policy::{
         AccessRequest, Caller::Authenticated, Identity as CallerIdentity, NoConditionValues, Policies, decide,

@@ -4,9 +4,9 @@ use super::put_inline;
 use bulkhead_cell_index::{
     command::{CapacityDimension, Command, CommandEnvelope, Rejection, SetAccount},
     record::{Account, AccountSettingsRecord, Credential, RateLimitsRecord},
-    testing::{TestIndex, account, create_bucket, delete_bucket, put_account},
 };
 use bulkhead_cell_limits::ACCESS_KEYS_PER_ACCOUNT_MAX;
+use bulkhead_index_testing::{TestIndex, account, create_bucket, delete_bucket, put_account};
 use bulkhead_model::{
     AccessKeyId, AccountLimits, Epoch,
     api::control_plane::{Quota, ResourceAmounts},

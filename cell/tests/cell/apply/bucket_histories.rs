@@ -7,18 +7,18 @@ use super::{
 use bulkhead_cell_index::{
     command::{Command, Rejection},
     record::{BucketId, Etag},
-    testing::{
-        MIB, TestIndex, account,
-        consistency::assert_consistent,
-        delete_objects, etag,
-        undo::{
-            DAY, advance_time, expire_due_undo_records, run_rewind, start_rewind, undo_log_size, whole_account_scope,
-            with_undo_log,
-        },
-    },
     undo::{
         UndoCommand,
         bucket_history::{BucketHistory, BucketHistoryCommand},
+    },
+};
+use bulkhead_index_testing::{
+    MIB, TestIndex, account,
+    consistency::assert_consistent,
+    delete_objects, etag,
+    undo::{
+        DAY, advance_time, expire_due_undo_records, run_rewind, start_rewind, undo_log_size, whole_account_scope,
+        with_undo_log,
     },
 };
 use bulkhead_model::Timestamp;

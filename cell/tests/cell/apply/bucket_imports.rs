@@ -12,13 +12,13 @@ use bulkhead_cell_index::{
     list::VersionsQuery,
     record::{BucketId, Object},
     replication::{IncomingVersion, ReplicationCommand},
-    testing::{
-        START_TIME, TestIndex, account, create_upload, delete_bucket, delete_objects, etag,
-        undo::{advance_time, run_rewind, whole_account_scope, with_undo_log},
-        upload_id,
-    },
     version::{ClientVersionId, DefaultRetention, RetentionMode, RetentionPeriod, VersionId},
     version_lookup::{self, StoredVersion},
+};
+use bulkhead_index_testing::{
+    START_TIME, TestIndex, account, create_upload, delete_bucket, delete_objects, etag,
+    undo::{advance_time, run_rewind, whole_account_scope, with_undo_log},
+    upload_id,
 };
 use bulkhead_model::{AccessKeyId, Timestamp};
 

@@ -13,12 +13,12 @@ use bulkhead_cell_index::{
     move_state::ImportPage,
     record::{BucketId, Layout, Object, Usage},
     replication::{IncomingVersion, ReplicationCommand},
-    testing::{
-        START_TIME, TestIndex, complete_upload, create_upload, delete_bucket, delete_objects,
-        undo::{advance_time, run_rewind, whole_account_scope, with_undo_log},
-        upload_id, usage,
-    },
     version::VersionId,
+};
+use bulkhead_index_testing::{
+    START_TIME, TestIndex, complete_upload, create_upload, delete_bucket, delete_objects,
+    undo::{advance_time, run_rewind, whole_account_scope, with_undo_log},
+    upload_id, usage,
 };
 use bulkhead_model::api::usage::BucketQuota;
 

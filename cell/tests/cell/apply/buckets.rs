@@ -9,11 +9,11 @@ use bulkhead_cell_index::{
     bookkeeping::OutboxMessage,
     command::{Command, CommandResponse, Rejection},
     keys,
-    testing::{
-        TestIndex, account, consistency, create_bucket, create_upload, delete_bucket, delete_objects, upload_id, usage,
-    },
 };
 use bulkhead_cell_limits::DELETED_BUCKET_ROWS_PER_COMMAND;
+use bulkhead_index_testing::{
+    TestIndex, account, consistency, create_bucket, create_upload, delete_bucket, delete_objects, upload_id, usage,
+};
 use bulkhead_model::ClaimId;
 
 fn resolve_claim(name: &str, claim: u64) -> Command {

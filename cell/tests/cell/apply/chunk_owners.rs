@@ -10,13 +10,13 @@ use bulkhead_cell_chunks::ChunkId;
 use bulkhead_cell_index::{
     command::{BucketChange, Command, PutObject},
     record::BucketId,
-    testing::{
-        MIB, TestIndex, account, create_upload, delete_bucket, delete_objects,
-        undo::{advance_time, with_undo_log},
-        upload_id,
-    },
 };
 use bulkhead_cell_transfer::{damage::chunk_names, export};
+use bulkhead_index_testing::{
+    MIB, TestIndex, account, create_upload, delete_bucket, delete_objects,
+    undo::{advance_time, with_undo_log},
+    upload_id,
+};
 
 /// Writes a version of the key `k`, always with the same size and ETag. Returns its first chunk.
 fn put_version(test_index: &mut TestIndex, bucket: BucketId, is_encrypted: bool) -> ChunkId {

@@ -10,9 +10,9 @@ use bulkhead_cell_index::{
     },
     keys,
     record::{BlobId, BucketId, Layout, Object},
-    testing::{MIB, TestIndex, account, create_upload, delete_bucket, upload_id},
     version::{ClientVersionId, Retention, RetentionMode},
 };
+use bulkhead_index_testing::{MIB, TestIndex, account, create_upload, delete_bucket, upload_id};
 use bulkhead_model::Timestamp;
 
 fn root_key_name(name: &str) -> RootKeyName {

@@ -17,8 +17,8 @@ use bulkhead_cell_index::{
     command::Command,
     keys,
     record::{BlobId, BucketId},
-    testing::{MIB, START_TIME, TestIndex, consistency::assert_consistent, delete_objects},
 };
+use bulkhead_index_testing::{MIB, START_TIME, TestIndex, consistency::assert_consistent, delete_objects};
 use bulkhead_model::erasure::{ErasureConfig, ErasureScheme};
 use std::time::Duration;
 

@@ -22,13 +22,13 @@ use bulkhead_cell_index::{
     queue::{Message, MessageBody, MessageDestination, Queue, QueueId, command::QueueRejection, read},
     record::{AccountSettingsRecord, BucketId, Layout, Object},
     replication::{self, IncomingVersion, ReplicationCommand, ReplicationStatus, ReplicationStatusUpdate},
-    testing::{
-        START_TIME, TestIndex, account, delete_bucket, delete_objects,
-        undo::{advance_time, run_rewind, whole_account_scope, with_undo_log},
-    },
     version::{VersionAttributes, VersionId},
 };
 use bulkhead_cell_limits::notifications::{LISTENER_LEASE_DURATION, LISTENERS_PER_ACCOUNT_MAX};
+use bulkhead_index_testing::{
+    START_TIME, TestIndex, account, delete_bucket, delete_objects,
+    undo::{advance_time, run_rewind, whole_account_scope, with_undo_log},
+};
 use bulkhead_model::{Epoch, blueprint::Capacity};
 use bulkhead_raft_store::{Mutation, StateMachine as _};
 use bulkhead_transfer::PresenceCommand;

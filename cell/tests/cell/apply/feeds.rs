@@ -8,9 +8,9 @@ use bulkhead_cell_index::{
     digest::BucketDigest,
     feed::{self, FeedCommand, FeedPage},
     format, keys,
-    testing::{TestIndex, account},
 };
 use bulkhead_cell_limits::feeds::{FEED_BYTES_MAX, FEED_CONSUMER_IDLE_TIMEOUT};
+use bulkhead_index_testing::{TestIndex, account};
 use bulkhead_model::Timestamp;
 use std::collections::BTreeMap;
 

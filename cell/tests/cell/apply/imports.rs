@@ -16,13 +16,15 @@ use bulkhead_cell_index::{
     keys,
     move_state::{ImportPage, MoveCommand},
     record::{AccountSettingsRecord, RateLimitsRecord},
-    testing::{MIB, START_TIME, TestIndex, account, consistency, create_upload, delete_objects, upload_id},
     version::{Retention, RetentionMode, VersionAttributes, Versioning},
     website::WebsiteConfig,
 };
 use bulkhead_cell_ops::encryption::{
     Secret,
     blocks::{BlobCipher, ChunkPosition},
+};
+use bulkhead_index_testing::{
+    MIB, START_TIME, TestIndex, account, consistency, create_upload, delete_objects, upload_id,
 };
 use bulkhead_model::{AccessKeyId, Epoch, Timestamp};
 use bulkhead_raft_store::StateColumnFamily;

@@ -6,9 +6,9 @@ use bulkhead_cell_index::{
     keys::metering as rows,
     metering::{HOUR_MS, Hour, MeteredTraffic, MeteringCommand, usage},
     record::BucketId,
-    testing::{TestIndex, account, create_bucket, delete_bucket, delete_objects, put_account},
     version::ClientVersionId,
 };
+use bulkhead_index_testing::{TestIndex, account, create_bucket, delete_bucket, delete_objects, put_account};
 use bulkhead_model::{
     Timestamp,
     api::usage::{BucketUsageReport, Traffic},

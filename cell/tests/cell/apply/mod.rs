@@ -39,8 +39,8 @@ use bulkhead_cell_index::{
     command::{BucketChange, Command, CommandResponse},
     move_state::MoveCommand,
     record::BucketId,
-    testing::{TestIndex, consistency::assert_consistent},
 };
+use bulkhead_index_testing::{TestIndex, consistency::assert_consistent};
 
 fn bucket_id(test_index: &TestIndex, name: &str) -> BucketId {
     test_index.view().bucket(name).expect("in-memory read").expect("it exists").id

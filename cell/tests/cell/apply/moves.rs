@@ -11,9 +11,9 @@ use bulkhead_cell_index::{
     command::{Command, CommandEnvelope, CommandResponse, ObjectChange, PutObject, Rejection},
     keys,
     move_state::{self, MoveCommand, UNSERVED_EPOCH},
-    testing::{START_TIME, TestIndex, account, consistency, create_bucket, delete_objects, put_account},
 };
 use bulkhead_cell_transfer::{digests, export, origins::ReusableBlobs, translate};
+use bulkhead_index_testing::{START_TIME, TestIndex, account, consistency, create_bucket, delete_objects, put_account};
 use bulkhead_model::{ClaimId, Epoch};
 use bulkhead_transfer::{
     PresenceCommand,

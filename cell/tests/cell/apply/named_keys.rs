@@ -4,8 +4,8 @@ use bulkhead_cell_index::{
     account_scan,
     command::Command,
     keys::{named_keys, row_types::RowCategory},
-    testing::{TestIndex, account, named_keys::test_named_key},
 };
+use bulkhead_index_testing::{TestIndex, account, named_keys::test_named_key};
 
 #[test]
 fn keys_and_aliases_are_copied_and_deleted_with_their_account() {

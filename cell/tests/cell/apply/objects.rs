@@ -7,12 +7,11 @@ use bulkhead_cell_index::{
     },
     keys,
     record::{BlobId, BucketId, Layout, Usage},
-    testing::{
-        START_TIME, TestIndex, account, consistency, create_upload, delete_bucket, delete_objects, etag, upload_id,
-        usage,
-    },
 };
 use bulkhead_cell_limits::{DELETE_COMMAND_KEYS_MAX, PART_BYTES_MAX, PART_NUMBER_MAX};
+use bulkhead_index_testing::{
+    START_TIME, TestIndex, account, consistency, create_upload, delete_bucket, delete_objects, etag, upload_id, usage,
+};
 use bulkhead_model::{NodeId, Timestamp, blueprint::Capacity};
 
 fn bucket_account_and_cell_usage(test_index: &TestIndex, bucket: BucketId) -> [Usage; 3] {

@@ -16,8 +16,8 @@ use bulkhead_cell_index::{
     },
     record::AccountSettingsRecord,
     rewind::RewindCommand,
-    testing::{START_TIME, TestIndex, account},
 };
+use bulkhead_index_testing::{START_TIME, TestIndex, account};
 use bulkhead_model::{ClaimId, Epoch, Timestamp, blueprint::Capacity};
 use bulkhead_raft_store::{Mutation, record::encode};
 use bulkhead_transfer::{PresenceCommand, call::PresenceCommandParams};

@@ -4,10 +4,10 @@
 use bulkhead_cell_index::{
     command::{Command, CommandEnvelope, CommandResponse, DeleteObject, EtagMatch, Outcome, PutObject, WriteCondition},
     record::{BucketId, Etag},
-    testing::{
-        MIB, START_TIME, TestIndex, abort_upload, account, complete_upload, consistency, create_bucket, create_upload,
-        delete_bucket, etag, upload_id, usage,
-    },
+};
+use bulkhead_index_testing::{
+    MIB, START_TIME, TestIndex, abort_upload, account, complete_upload, consistency, create_bucket, create_upload,
+    delete_bucket, etag, upload_id, usage,
 };
 use bulkhead_model::{NodeId, RequestId, Timestamp};
 use proptest::prelude::*;

@@ -5,11 +5,11 @@ use bulkhead_cell_index::{
     command::{Command, CommandEnvelope, EtagMatch, Outcome, PutObject, Rejection, WriteCondition},
     format, keys,
     record::BucketId,
-    testing::{START_TIME, TestIndex, delete_bucket},
 };
 use bulkhead_cell_limits::{
     LEGACY_OUTCOMES_MAX, OUTCOME_RETENTION_TICKS, OUTCOMES_EXPIRED_PER_COMMAND, OUTCOMES_EXPIRED_PER_TICK,
 };
+use bulkhead_index_testing::{START_TIME, TestIndex, delete_bucket};
 use bulkhead_model::{RequestId, Timestamp, blueprint::Capacity};
 use bulkhead_raft_store::StateMachine as _;
 

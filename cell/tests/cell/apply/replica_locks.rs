@@ -7,9 +7,9 @@ use bulkhead_cell_index::{
     list::ListQuery,
     record::{BucketId, Object},
     replication::{IncomingVersion, ReplicationCommand},
-    testing::{START_TIME, TestIndex, consistency},
     version::{Retention, RetentionMode, Version, VersionAttributes, VersionId},
 };
+use bulkhead_index_testing::{START_TIME, TestIndex, consistency};
 use bulkhead_model::Timestamp;
 
 /// The destination bucket of a replication rule. It has object lock, and receives the replica of a single version.

@@ -10,10 +10,10 @@ use bulkhead_cell_index::{
     keys::{self, replication as queues},
     record::{BucketId, Object},
     replication::{self, IncomingVersion, ReplicationCommand, ReplicationStatus, ReplicationStatusUpdate},
-    testing::{START_TIME, TestIndex, consistency, delete_objects, replication::replication_config},
     version::{ClientVersionId, Version, VersionAttributes, VersionId},
     version_lookup::{self, StoredVersion},
 };
+use bulkhead_index_testing::{START_TIME, TestIndex, consistency, delete_objects, replication::replication_config};
 use bulkhead_model::Timestamp;
 use bulkhead_raft_store::StateReader as _;
 

@@ -9,10 +9,10 @@ use bulkhead_cell_index::{
     ownership_gate::OwnershipGate,
     restrictions::{self, RestrictionCommand},
     secrets::SecretCommand,
-    testing::{
-        TestIndex, account,
-        undo::{advance_time, run_rewind, whole_account_scope, with_undo_log},
-    },
+};
+use bulkhead_index_testing::{
+    TestIndex, account,
+    undo::{advance_time, run_rewind, whole_account_scope, with_undo_log},
 };
 use bulkhead_model::{
     AccessKeyId, ClaimId, Epoch, Timestamp,

@@ -18,15 +18,14 @@ use bulkhead_cell_index::{
     named_key::{KeyDeletionSchedule, KeyState, NamedKey},
     record::BucketId,
     rewind::{self, RewindCommand},
-    testing::{
-        self, START_TIME, TestIndex, account, consistency, delete_bucket, etag,
-        replication::replication_config,
-        undo::{
-            DAY, advance_time, finish_rewind, latest_rewind, run_rewind, start_rewind, whole_account_scope,
-            with_undo_log,
-        },
-    },
     undo::UndoCommand,
+};
+use bulkhead_index_testing::{
+    self as testing, START_TIME, TestIndex, account, consistency, delete_bucket, etag,
+    replication::replication_config,
+    undo::{
+        DAY, advance_time, finish_rewind, latest_rewind, run_rewind, start_rewind, whole_account_scope, with_undo_log,
+    },
 };
 use bulkhead_model::{Epoch, Timestamp};
 use bulkhead_transfer::{PresenceCommand, call::PresenceCommandParams};

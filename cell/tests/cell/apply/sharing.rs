@@ -7,8 +7,8 @@ use bulkhead_cell_index::{
     manifest::{Manifest, Run},
     record::{BlobId, BucketId, Layout, Segment},
     sharing::{self, BlobReferences, SharedWriteCommand},
-    testing::{MIB, TestIndex, account, build_put, consistency::assert_consistent, delete_objects},
 };
+use bulkhead_index_testing::{MIB, TestIndex, account, build_put, consistency::assert_consistent, delete_objects};
 
 const PIECE_FINGERPRINT: u64 = 7;
 

@@ -12,12 +12,12 @@ use bulkhead_cell_index::{
     feed,
     move_state::{self, MoveCommand},
     record::BucketId,
-    testing::{START_TIME, TestIndex, account, consistency, delete_objects},
     version::{ClientVersionId, VersionId},
     version_lookup::{self, StoredVersion},
 };
 use bulkhead_cell_limits::feeds::FEED_CONSUMER_IDLE_TIMEOUT;
 use bulkhead_cell_transfer::standby::unsent_changes;
+use bulkhead_index_testing::{START_TIME, TestIndex, account, consistency, delete_objects};
 use bulkhead_model::Epoch;
 use bulkhead_transfer::{AccountPresence, PresenceCommand};
 

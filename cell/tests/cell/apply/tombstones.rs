@@ -4,13 +4,9 @@
 
 use super::moves::{AccountCopier, change_presence_command, target_cell};
 use bulkhead_cell_index::{
-    cell_key::CellKey,
-    command::Command,
-    directory_recovery, inventory,
-    move_state::MoveCommand,
-    record::Credential,
-    testing::{TestIndex, account, delete_bucket},
+    cell_key::CellKey, command::Command, directory_recovery, inventory, move_state::MoveCommand, record::Credential,
 };
+use bulkhead_index_testing::{TestIndex, account, delete_bucket};
 use bulkhead_model::{
     AccessKeyId, ClaimId, Epoch,
     api::{cell::CopyKind, control_plane::Quota},

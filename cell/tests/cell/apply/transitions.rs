@@ -16,14 +16,14 @@ use bulkhead_cell_index::{
     move_state,
     record::{BucketId, Layout, Object},
     storage_class::StorageClass,
-    testing::{
-        TestIndex, account,
-        consistency::assert_consistent,
-        undo::{advance_time, run_rewind, undo_log_size, whole_account_scope, with_undo_log},
-    },
     transition::{DueTransition, Transition, TransitionSchedule},
 };
 use bulkhead_cell_transfer::standby::unsent_changes;
+use bulkhead_index_testing::{
+    TestIndex, account,
+    consistency::assert_consistent,
+    undo::{advance_time, run_rewind, undo_log_size, whole_account_scope, with_undo_log},
+};
 use bulkhead_model::erasure::ErasureConfig;
 
 const OBJECT_BYTES: u64 = 1 << 20;

@@ -16,16 +16,16 @@ use bulkhead_cell_index::{
     record::{BucketId, Credential, Etag, Layout},
     restrictions::RestrictionCommand,
     rewind::RewindScope,
-    testing::{
-        MIB, START_TIME, TestIndex, account, delete_objects,
-        undo::{
-            DAY, SECOND, advance_time, expire_due_undo_records, finish_rewind, run_rewind, start_rewind, undo_log_size,
-            whole_account_scope, with_undo_log,
-        },
-    },
     undo::{self, DiskShortage, UndoCommand, UndoSize},
     version::{ClientVersionId, Tags},
     view::IndexView,
+};
+use bulkhead_index_testing::{
+    MIB, START_TIME, TestIndex, account, delete_objects,
+    undo::{
+        DAY, SECOND, advance_time, expire_due_undo_records, finish_rewind, run_rewind, start_rewind, undo_log_size,
+        whole_account_scope, with_undo_log,
+    },
 };
 use bulkhead_model::{
     AccessKeyId,

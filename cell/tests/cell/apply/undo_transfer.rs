@@ -16,18 +16,18 @@ use bulkhead_cell_index::{
     point_in_time::{ComparisonCursor, PointInTimeBucket},
     record::{BlobId, Layout, Object},
     rewind,
-    testing::{
-        MIB, START_TIME, TestIndex, account, create_bucket, delete_bucket, delete_objects,
-        undo::{
-            DAY, advance_time, expire_due_undo_records, finish_rewind_with_taken_names, start_rewind, undo_log_size,
-            whole_account_scope, with_undo_log,
-        },
-    },
     undo::{self, UndoCommand, UndoSize, transfer::UndoLogTransfer},
 };
 use bulkhead_cell_transfer::{
     origins::ReusableBlobs,
     undo::{export, translate, undo_transfer_command},
+};
+use bulkhead_index_testing::{
+    MIB, START_TIME, TestIndex, account, create_bucket, delete_bucket, delete_objects,
+    undo::{
+        DAY, advance_time, expire_due_undo_records, finish_rewind_with_taken_names, start_rewind, undo_log_size,
+        whole_account_scope, with_undo_log,
+    },
 };
 use bulkhead_model::{Epoch, Timestamp, blueprint::Capacity};
 use bulkhead_transfer::PresenceCommand;

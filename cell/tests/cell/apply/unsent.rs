@@ -22,12 +22,12 @@ use bulkhead_cell_index::{
     replication::{IncomingVersion, ReplicationCommand},
     restrictions::RestrictionCommand,
     rewind,
-    testing::{START_TIME, TestIndex, account, consistency, delete_objects, etag},
     unsent::{self, UnsentMetadata, UnsentVersion},
     version::{ClientVersionId, Retention, RetentionMode, Version, VersionAttributes, VersionId},
     version_lookup::{self, StoredVersion},
 };
 use bulkhead_cell_transfer::unsent_writes::search;
+use bulkhead_index_testing::{START_TIME, TestIndex, account, consistency, delete_objects, etag};
 use bulkhead_model::{Epoch, Timestamp};
 use bulkhead_transfer::{PresenceCommand, call, unsent_writes::SearchCursor};
 use std::time::Duration;

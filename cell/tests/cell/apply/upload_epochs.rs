@@ -3,9 +3,9 @@
 use bulkhead_cell_index::{
     command::{Command, CommandResponse, Rejection},
     record::UploadEpoch,
-    testing::TestIndex,
 };
 use bulkhead_cell_limits::UPLOAD_EPOCHS_PER_NODE_MAX;
+use bulkhead_index_testing::TestIndex;
 use bulkhead_model::NodeId;
 
 fn opened_epoch(response: &CommandResponse) -> UploadEpoch {

@@ -5,7 +5,9 @@ use bulkhead_cell_index::{
     command::{Command, CommandResponse, Rejection},
     keys,
     record::{BucketId, Layout, Usage},
-    testing::{MIB, TestIndex, abort_upload, complete_upload, consistency, create_upload, upload_id, usage},
+};
+use bulkhead_index_testing::{
+    MIB, TestIndex, abort_upload, complete_upload, consistency, create_upload, upload_id, usage,
 };
 
 /// Returns an index and a bucket that has an upload of three parts, of which the last is small.

@@ -10,12 +10,12 @@ use bulkhead_cell_index::{
     lifecycle::{Expiration, LifecycleRule, NoncurrentExpiration, ObjectFilter, TransitionMinSize},
     list::{ListQuery, VersionsQuery},
     record::{AccountSettingsRecord, BucketId},
-    testing::{START_TIME, TestIndex, account, consistency, delete_bucket, delete_objects, etag, usage},
     version::{
         ClientVersionId, DefaultRetention, Retention, RetentionMode, RetentionPeriod, VersionAttributes, VersionId,
     },
     version_lookup::StoredVersion,
 };
+use bulkhead_index_testing::{START_TIME, TestIndex, account, consistency, delete_bucket, delete_objects, etag, usage};
 use bulkhead_model::Timestamp;
 
 const DAY_MS: u64 = 24 * 60 * 60 * 1000;

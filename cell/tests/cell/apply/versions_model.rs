@@ -9,9 +9,9 @@ use bulkhead_cell_index::{
     command::{BucketChange, Command, CommandResponse, ObjectChange},
     list::VersionsQuery,
     record::BucketId,
-    testing::{TestIndex, consistency, delete_objects},
     version::{ClientVersionId, Retention, RetentionMode},
 };
+use bulkhead_index_testing::{TestIndex, consistency, delete_objects};
 use bulkhead_model::Timestamp;
 use proptest::prelude::*;
 use std::collections::BTreeMap;

@@ -6,8 +6,8 @@ use bulkhead_cell_index::{
     command::{Command, CommandEnvelope, Outcome, PutObject, WriteCondition},
     index::{IndexHandle, SubmitError},
     record::{BucketId, Layout},
-    testing::{self, START_TIME, put_account},
 };
+use bulkhead_index_testing::{self as testing, START_TIME, put_account};
 use bulkhead_model::{NodeId, RequestId, Timestamp, api::cell::Member, blueprint::Capacity};
 use bulkhead_raft_store::{Replica, ReplicaConfig};
 use bulkhead_service::{

@@ -7,9 +7,9 @@ use bulkhead_cell_index::{
     command::{Command, CommandResponse, DeleteObject, EtagMatch, Rejection, WriteCondition},
     index::RequestMetadata,
     record::BucketId,
-    testing::{START_TIME, create_bucket},
 };
 use bulkhead_cell_limits::{BUCKETS_PER_ACCOUNT_MAX, OUTCOME_RETENTION_TICKS};
+use bulkhead_index_testing::{START_TIME, create_bucket};
 use bulkhead_model::{Timestamp, blueprint::Capacity};
 use cluster::{Cluster, HOUR_MS, build_put_command, deadline};
 use futures::future::join_all;

@@ -1,10 +1,9 @@
 //! Tests that the last use of an access key is visible to all nodes, and is deleted with the key.
 
 use super::harness::TestCell;
-use bulkhead_cell_index::{
-    cell_key::CellKey, command::Command, identity::AccessKeyLastUse, index::RequestMetadata, testing::account,
-};
+use bulkhead_cell_index::{cell_key::CellKey, command::Command, identity::AccessKeyLastUse, index::RequestMetadata};
 use bulkhead_cell_limits::KEY_USE_RESOLUTION;
+use bulkhead_index_testing::account;
 use bulkhead_model::{AccessKeyId, Timestamp};
 use std::time::Duration;
 

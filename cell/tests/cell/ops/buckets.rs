@@ -5,12 +5,12 @@ use bulkhead_cell_index::{
     command::{BucketChange, Command, Rejection},
     index::RequestMetadata,
     record::AccountSettingsRecord,
-    testing::{self, account},
 };
 use bulkhead_cell_ops::{
     OpError, bucket_quota, change_bucket, create_bucket, delete_bucket, delete_object, head_bucket, head_object,
     list_buckets,
 };
+use bulkhead_index_testing::{self as testing, account};
 use bulkhead_model::api::usage::BucketQuota;
 use bulkhead_s3::Call;
 

@@ -6,7 +6,6 @@ use bulkhead_cell_index::{
     command::Command,
     index::RequestMetadata,
     record::{Layout, Object, Segment},
-    testing::{self, account},
 };
 use bulkhead_cell_jobs::{
     Job as _, existing_object_encryption::ExistingObjectEncryption, root_keys::RootKeyMaintenance,
@@ -18,6 +17,7 @@ use bulkhead_cell_ops::{
     get_object, put_object,
     range::{RangeSpec, chunk_id},
 };
+use bulkhead_index_testing::{self as testing, account};
 use bulkhead_service::env::Rng;
 use bytes::Bytes;
 use std::path::Path;

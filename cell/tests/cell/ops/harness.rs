@@ -17,12 +17,12 @@ use bulkhead_cell_index::{
     format::NEWEST_FORMAT,
     index::{IndexHandle, RequestMetadata},
     record::Account,
-    testing::account,
 };
 use bulkhead_cell_ops::{
     AuthorizationContext, Caller, NodeContext, OpError, body::Body, control_plane_client, create_bucket, delete_object,
     encryption::Keyring, get_object, put_object,
 };
+use bulkhead_index_testing::account;
 use bulkhead_model::{
     AccountId, Blueprint, ClaimId, Epoch, NodeId, RequestId,
     api::{

@@ -2,12 +2,12 @@
 
 use super::harness::{TestCell, TestNode, delete_request, test_data, wait_until};
 use bulkhead_cell_chunks::ChunkId;
-use bulkhead_cell_index::testing::account;
 use bulkhead_cell_jobs::{
     Job as _, JobContext, census::Census, compact::Compaction, repair::Repair, stats::SharedJobState,
     throttling::TenantLoad,
 };
 use bulkhead_cell_ops::{Caller, delete_object};
+use bulkhead_index_testing::account;
 use bulkhead_service::settings::LiveSettings;
 use std::{sync::Arc, time::Duration};
 

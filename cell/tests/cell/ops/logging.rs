@@ -1,12 +1,10 @@
 //! Tests that access logs are delivered exactly once, and only to their target bucket, however often the node crashes.
 
 use super::harness::TestCell;
-use bulkhead_cell_index::{
-    access_logging::{LogKeyFormat, LoggingConfig},
-    testing::account,
-};
+use bulkhead_cell_index::access_logging::{LogKeyFormat, LoggingConfig};
 use bulkhead_cell_jobs::{Job as _, log_delivery::LogDelivery};
 use bulkhead_cell_ops::journal::{Journals, access::AccessLogEntry};
+use bulkhead_index_testing::account;
 use bulkhead_model::Timestamp;
 use std::{sync::Arc, time::Duration};
 

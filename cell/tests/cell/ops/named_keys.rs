@@ -6,10 +6,10 @@ use bulkhead_cell_index::{
     identity::AccountConfigChange,
     index::RequestMetadata,
     named_key::{KeyDeletionSchedule, KeyRotation, KeyState, NamedKey},
-    testing::account,
 };
 use bulkhead_cell_jobs::{Job as _, named_keys::NamedKeyMaintenance};
 use bulkhead_cell_ops::kms::{CreateKeyOptions, edit_keys};
+use bulkhead_index_testing::account;
 use bulkhead_model::Timestamp;
 
 #[tokio::test(flavor = "multi_thread")]

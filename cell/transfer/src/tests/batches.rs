@@ -3,8 +3,9 @@
 //! of an account's index rows.
 
 use super::{FEED_CONSUMER, LARGE_OBJECT_BYTES, TestCell, random_body};
-use bulkhead_cell_index::{keys, testing::account};
+use bulkhead_cell_index::keys;
 use bulkhead_cell_limits::moves::FEED_POSITION_SAVE_ENTRIES;
+use bulkhead_index_testing::account;
 use bulkhead_model::{Epoch, error_text::TransferErrorCode};
 use bulkhead_transfer::{
     call::{AccountStatus, Blob, Call, ImportReceipt, TransferFailure},

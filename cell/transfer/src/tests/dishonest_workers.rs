@@ -9,8 +9,8 @@ use bulkhead_cell_chunks::ChunkId;
 use bulkhead_cell_index::{
     command::{BucketChange, Command},
     record::BucketId,
-    testing::replication::replication_config,
 };
+use bulkhead_index_testing::replication::replication_config;
 use bulkhead_model::Timestamp;
 use bulkhead_service::env::Rng;
 use bulkhead_transfer::{

@@ -17,8 +17,8 @@ mod unsent;
 use super::TransferService;
 use crate::testing::{BUCKET, blueprint, form_raft_group, get_object, open_chunk_stores, open_node, root_caller};
 use bulkhead_cell_chunks::disk::FaultyDisk;
-use bulkhead_cell_index::testing::{account, create_bucket, put_account};
 use bulkhead_cell_ops::{body::Body, put_object};
+use bulkhead_index_testing::{account, create_bucket, put_account};
 use bulkhead_model::{Blueprint, Epoch};
 use bulkhead_service::{Env, auth::Token, env::Rng};
 use bulkhead_transfer::{

@@ -2,10 +2,8 @@
 
 use super::{BUCKET, TestCell, random_body};
 use crate::replication_sources;
-use bulkhead_cell_index::{
-    command::{BucketChange, Command},
-    testing::{account, replication::replication_config},
-};
+use bulkhead_cell_index::command::{BucketChange, Command};
+use bulkhead_index_testing::{account, replication::replication_config};
 use bulkhead_model::AccountId;
 use bulkhead_transfer::{
     call::Call,

@@ -9,12 +9,12 @@ use bulkhead_cell_index::{
     move_state::MoveCommand,
     record::{BucketId, Layout, Object},
     sharing::{BlobReferences, SharedWriteCommand},
-    testing::{
-        account, build_put, consistency, create_bucket, delete_bucket, delete_objects, sharing::duplicate_blobs,
-    },
 };
 use bulkhead_cell_limits::DELETED_BUCKET_ROWS_PER_COMMAND;
 use bulkhead_cell_ops::range::chunk_id;
+use bulkhead_index_testing::{
+    account, build_put, consistency, create_bucket, delete_bucket, delete_objects, sharing::duplicate_blobs,
+};
 use bulkhead_model::Epoch;
 use bulkhead_transfer::{
     PresenceCommand,

@@ -7,13 +7,13 @@ use bulkhead_cell_index::{
     format,
     record::{Layout, Object},
     replication::IncomingVersion,
-    testing::{consistency, delete_objects},
     undo::{
         OBJECT_KIND,
         transfer::{TransferredUndoRecord, UndoLogPage},
     },
 };
 use bulkhead_cell_ops::range::chunk_id;
+use bulkhead_index_testing::{consistency, delete_objects};
 use bulkhead_model::Timestamp;
 use bytes::Bytes;
 

@@ -9,9 +9,9 @@ use bulkhead_cell_index::{
         MessageDestination, MessageId, Queue, QueueId,
         command::{NewMessage, QueueCommand},
     },
-    testing::{START_TIME, account},
     unsent::UnsentVersion,
 };
+use bulkhead_index_testing::{START_TIME, account};
 use bulkhead_model::Epoch;
 use bulkhead_transfer::{
     PresenceCommand,

@@ -20,9 +20,9 @@ use bulkhead_cell_index::{
     bookkeeping::BlobState,
     format, keys,
     record::{BlobId, Object},
-    testing::{consistency, sharing},
     unsent,
 };
+use bulkhead_index_testing::{consistency, sharing};
 use bulkhead_model::{
     AccountId,
     api::cell::{NodeJobs, PausedActions},

@@ -1,7 +1,7 @@
 //! KMS keys for a [`TestIndex`].
 
 use super::{TestIndex, account};
-use crate::{
+use bulkhead_cell_index::{
     command::Command,
     encryption::NamedKeyId,
     identity::AccountConfigChange,

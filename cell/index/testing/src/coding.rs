@@ -1,7 +1,7 @@
 //! Verifies the erasure coding queues and totals in tests by recounting the rows.
 
 use super::consistency::rows;
-use crate::{
+use bulkhead_cell_index::{
     bookkeeping::BlobState,
     coding::{self, CodedBlob, CodingPhase, CodingQueue, ErasureCodingDueTime, ErasureCodingUsage},
     format::Record,

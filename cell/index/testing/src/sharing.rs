@@ -2,7 +2,7 @@
 //! and accounts save.
 
 use super::consistency::{parse_bucket_id, rows};
-use crate::{
+use bulkhead_cell_index::{
     account_scan,
     apply::ref_counts,
     format,

@@ -2,7 +2,7 @@
 //! with the stored totals.
 
 use super::{account, coding, sharing};
-use crate::{
+use bulkhead_cell_index::{
     apply::ref_counts,
     bookkeeping::{AccountTotals, BlobState, BucketState, CellState},
     format::{self, Record},
@@ -47,7 +47,7 @@ pub fn assert_consistent(store: &MemoryStore) {
     for (key, part) in rows::<Part>(store, keys::parts::FAMILY, &[]) {
         recounted_usage.entry(parse_bucket_id(&key)).or_default().0.bytes += part.len;
     }
-    for (key, _) in rows::<crate::record::Upload>(store, keys::uploads::FAMILY, &[]) {
+    for (key, _) in rows::<bulkhead_cell_index::record::Upload>(store, keys::uploads::FAMILY, &[]) {
         recounted_usage.entry(parse_bucket_id(&key)).or_default().1 += 1;
     }
 

@@ -1,7 +1,7 @@
 //! Replication rules for tests.
 
 use super::account;
-use crate::{
+use bulkhead_cell_index::{
     lifecycle::ObjectFilter,
     replication::{ReplicationConfig, ReplicationDestination, ReplicationRule},
     storage_class::StorageClass,

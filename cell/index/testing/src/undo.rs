@@ -1,7 +1,7 @@
 //! Helpers that expire undo log records and run rewinds in a [`TestIndex`].
 
 use super::{TestIndex, account};
-use crate::{
+use bulkhead_cell_index::{
     command::{Command, Outcome},
     keys,
     rewind::{self, Rewind, RewindCommand, RewindPageAction, RewindPosition, RewindScope},

@@ -1,4 +1,6 @@
-//! An in-memory index and command builders, for the tests of this crate and of the crates that depend on it.
+//! An in-memory index and command builders, for tests.
+//!
+//! The unit tests of the index include this code as a module, so its files refer to each other through `super`.
 
 mod coding;
 pub mod consistency;
@@ -7,13 +9,13 @@ pub mod replication;
 pub mod sharing;
 pub mod undo;
 
-use super::{
+use bulkhead_cell_index::{
     apply::IndexStateMachine,
-    command::{Command, CommandEnvelope, CommandResponse, Outcome, Rejection},
+    command::{
+        Command, CommandEnvelope, CommandResponse, CompleteUpload, DeleteObject, ListedPart, Outcome, PutObject,
+        Rejection, WriteCondition,
+    },
     format,
-};
-use crate::{
-    command::{CompleteUpload, DeleteObject, ListedPart, PutObject, WriteCondition},
     record::{Account, BlobId, BucketId, ContentHeaders, Etag, Layout, Part, Segment, UploadEpoch, UploadId, Usage},
     version::VersionAttributes,
     view::IndexView,
