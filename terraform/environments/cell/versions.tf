@@ -4,8 +4,9 @@ terraform {
   backend "s3" {}
   required_providers {
     aws = {
-      source  = "hashicorp/aws"
-      version = "5.100.0"
+      source = "hashicorp/aws"
+      # An exact version, because the archive for stamping has no lock file.
+      version = "6.46.0"
     }
   }
 }

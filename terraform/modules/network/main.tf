@@ -53,7 +53,7 @@ resource "aws_route_table_association" "private" {
 # Builds are fetched from S3.
 resource "aws_vpc_endpoint" "s3" {
   vpc_id            = aws_vpc.fleet.id
-  service_name      = "com.amazonaws.${data.aws_region.here.name}.s3"
+  service_name      = "com.amazonaws.${data.aws_region.here.region}.s3"
   vpc_endpoint_type = "Gateway"
   route_table_ids   = [aws_route_table.private.id]
   tags              = merge(var.tags, { Name = "${var.name}-s3" })
@@ -74,7 +74,7 @@ resource "aws_security_group" "secrets" {
 
 resource "aws_vpc_endpoint" "secrets" {
   vpc_id              = aws_vpc.fleet.id
-  service_name        = "com.amazonaws.${data.aws_region.here.name}.secretsmanager"
+  service_name        = "com.amazonaws.${data.aws_region.here.region}.secretsmanager"
   vpc_endpoint_type   = "Interface"
   private_dns_enabled = true
   subnet_ids          = [for az in local.azs : aws_subnet.private["router/${az}"].id]

@@ -2,7 +2,7 @@ output "network" {
   description = "For the other modules: the VPC, its subnets by role and AZ, and how to reach S3, Secrets Manager and outside services."
   value = {
     vpc_id = aws_vpc.fleet.id
-    region = data.aws_region.here.name
+    region = data.aws_region.here.region
     subnets = {
       for role in ["cell", "router", "control"] : role => {
         for az in local.azs : az => {

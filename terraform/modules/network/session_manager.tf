@@ -20,7 +20,7 @@ resource "aws_security_group" "sessions" {
 resource "aws_vpc_endpoint" "sessions" {
   for_each            = toset(var.session_manager ? ["ssm", "ssmmessages"] : [])
   vpc_id              = aws_vpc.fleet.id
-  service_name        = "com.amazonaws.${data.aws_region.here.name}.${each.key}"
+  service_name        = "com.amazonaws.${data.aws_region.here.region}.${each.key}"
   vpc_endpoint_type   = "Interface"
   private_dns_enabled = true
   subnet_ids          = [for az in local.azs : aws_subnet.private["router/${az}"].id]

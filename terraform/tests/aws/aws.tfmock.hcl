@@ -1,7 +1,7 @@
 # Mocked AWS values whose format other resources check, or whose length counts towards a limit.
 
 mock_data "aws_region" {
-  defaults = { name = "eu-west-1" }
+  defaults = { region = "eu-west-1" }
 }
 
 mock_data "aws_caller_identity" {

@@ -11,6 +11,7 @@ import subprocess
 import boto3
 from botocore.config import Config
 from support.fleet import wait
+from support.terraform import MODULE_PLUGINS
 from support.tools import CLIENTS, REPOSITORY, require
 
 OVERRIDES = REPOSITORY / "tests/e2e/terraform/overrides"
@@ -101,9 +102,7 @@ class Environment:
         }
         (self.dir / "moto_override.tf.json").write_text(json.dumps({"provider": {"aws": provider}}))
         (self.dir / "test.auto.tfvars.json").write_text(json.dumps(variables))
-        self.run(
-            "init", f"-plugin-dir={CLIENTS}/terraform-plugins", *[f"-backend-config={setting}" for setting in backend]
-        )
+        self.run("init", f"-plugin-dir={MODULE_PLUGINS}", *[f"-backend-config={setting}" for setting in backend])
 
     def run(self, step, *arguments):
         command = ["terraform", step, "-no-color", *arguments]

@@ -5,10 +5,12 @@ import re
 import pytest
 from support.tools import CLIENTS
 
+TENANT_PLUGINS = CLIENTS / "terraform-plugins"
+MODULE_PLUGINS = CLIENTS / "terraform-module-plugins"
 
-def plugin_option():
-    """The option of `terraform init` that selects the installed provider. Skips the test if there is none."""
-    plugins = CLIENTS / "terraform-plugins"
+
+def plugin_option(plugins=TENANT_PLUGINS):
+    """The option of `terraform init` that selects an installed provider. Skips the test if there is none."""
     if not plugins.exists():
         pytest.skip("Terraform's AWS provider is not installed")
     return f"-plugin-dir={plugins.resolve()}"

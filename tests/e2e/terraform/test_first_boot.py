@@ -28,7 +28,7 @@ from support.fleet import (
     wait,
 )
 from support.processes import http_request, processes, tls_client, wait_until_ready
-from support.terraform import forget_provider_hash, plugin_option
+from support.terraform import MODULE_PLUGINS, forget_provider_hash, plugin_option
 from support.tools import REPOSITORY, require, run_tool
 
 SUPERVISOR_DIR = "var/lib/bulkhead-supervisor"
@@ -56,7 +56,7 @@ def render_scripts(directory, target, control_plane):
     fleet_file.write_text(fleet_file.read_text().replace("https://backups.example.org", target))
 
     env = {"CHECKPOINT_DISABLE": "1", "TF_VAR_control_plane": json.dumps(control_plane)}
-    run_tool("terraform", "init", plugin_option(), home=directory, cwd=directory, env=env)
+    run_tool("terraform", "init", plugin_option(MODULE_PLUGINS), home=directory, cwd=directory, env=env)
     forget_provider_hash(directory)
     evaluate = "terraform console <<<'jsonencode(local.scripts)' >scripts.json"
     run_tool("bash", "-c", evaluate, home=directory, cwd=directory, env=env)
