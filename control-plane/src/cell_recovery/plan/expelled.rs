@@ -7,7 +7,7 @@ use crate::{
     accounts::{command::MergeRestrictions, plan::restrictions},
     cell_client::{CellError, summary::CellReport},
     context::Context,
-    directory::{DirectoryError, format::V13, read},
+    directory::{DirectoryError, read},
 };
 use bulkhead_api::CellNode;
 use bulkhead_model::{
@@ -18,8 +18,7 @@ use bulkhead_model::{
 /// Records the expelled nodes in the directory. They may form a majority of the old Raft group, so if they restart
 /// while all surviving nodes are down, only this record keeps them out of service.
 pub async fn record_expelled_nodes(cx: &Context, cell: &CellId, report: &CellReport) -> Result<(), CellError> {
-    let Some(recovery) = report.latest_recovery().filter(|_| cx.directory.raft_replica().format_version() >= V13)
-    else {
+    let Some(recovery) = report.latest_recovery() else {
         return Ok(());
     };
     let stored = fleet_wide_restrictions(cx)?;

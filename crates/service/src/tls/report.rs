@@ -57,7 +57,7 @@ pub async fn report_with_token_user(
         let broadcast = control_plane.broadcast(Method::PUT, "/v1/certificates", &report, CERTIFICATE_REPORT_TIMEOUT);
         let Some(failures) = stop_token.run_until_cancelled(broadcast).await else { return };
         for (node, error) in &failures {
-            // A node that is down or runs an older build does not accept the report.
+            // A node that is down does not accept the report.
             tracing::debug!(%node, %error, "the certificates of this process were not reported");
         }
 
