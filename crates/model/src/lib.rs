@@ -28,6 +28,7 @@ pub mod router_shards;
 pub mod routing;
 pub mod settings;
 pub mod shuffle_sharding;
+pub mod tagged;
 pub mod text;
 pub mod timestamp;
 pub mod tombstone;
