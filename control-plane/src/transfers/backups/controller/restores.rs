@@ -43,7 +43,7 @@ use bulkhead_model::{AccountId, Epoch};
 use bulkhead_service::fail_point::FailPoint;
 use bulkhead_transfer::{
     AccountPresence, CellClient, PresenceCommand,
-    call::{AccountDigests, AccountInventory, AccountStatus, Call, PresenceCommandParams, TransferFailure},
+    call::{AccountDigests, AccountInventory, AccountStatus, Call, PresenceCommandParams},
     chain_scan::ScanResult,
     damage::DamageCall,
     kept_copy, standby,
