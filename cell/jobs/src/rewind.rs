@@ -73,8 +73,7 @@ fn fail_page_if_rules_changed(
     }
 
     let failure_action = RewindPageAction::RecordFailure(format!(
-        "the settings of bucket {name}: its lifecycle or replication rules have changed; retry the rewind after all \
-         nodes in the cell are upgraded"
+        "the settings of bucket {name}: its lifecycle or replication rules have changed; start a new rewind"
     ));
     Ok(PlannedRewindPage { page: RewindPage { action: failure_action, ..planned_page.page }, effects: Vec::new() })
 }

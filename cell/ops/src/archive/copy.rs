@@ -171,7 +171,7 @@ impl AuthorisedCopy {
                     bucket::authorise_write(node, &caller, Call::CopyObject, (&bucket.name, &to)).boxed().await?;
                 let new_encryption =
                     data_keys::select_key_for_write(node, &caller, &target, &options.encryption, true).boxed().await?;
-                new_encryption.key.map(|key| key.encryption)
+                Some(new_encryption.key.encryption)
             }
         };
 

@@ -380,12 +380,9 @@ impl IdentityEdit<'_> {
             return Err(IdentityError::Invalid(message).into());
         }
 
-        // Omit the issue time unless all nodes support account moves. Builds from before that feature may not be able
-        // to read the token format that includes it.
-        let issued_at = self.supports_account_moves.then_some(self.now);
         let key = AccessKeyId::for_user(self.account, self.rng.u64());
         let expires_at = self.now.plus(Duration::from_secs(seconds.into()));
-        Ok(Session { issued_at, ..Session::new(self.account, key, expires_at, holder) })
+        Ok(Session { issued_at: Some(self.now), ..Session::new(self.account, key, expires_at, holder) })
     }
 
     /// Issues temporary credentials, which expire no later than the caller's custom key. Nothing is stored.
