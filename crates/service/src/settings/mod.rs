@@ -138,7 +138,7 @@ impl LiveSettings {
         let poll_count = self.0.poll_count.fetch_add(1, Ordering::Relaxed) + 1;
         let known_version = if poll_count.is_multiple_of(SETTINGS_POLLS_PER_FULL_FETCH) { 0 } else { self.version() };
 
-        // Clear the flag until this poll succeeds, so that a failure is followed by a pause and an ordinary poll.
+        // Clear the flag until this poll succeeds, so that the poll after a failure is an ordinary one.
         let is_long_poll = self.0.use_long_poll.swap(false, Ordering::Relaxed);
         let (wait_parameter, timeout) = if is_long_poll {
             ("&wait=true", SETTINGS_LONG_POLL_WAIT + SETTINGS_POLL_TIMEOUT)
