@@ -43,6 +43,7 @@ pub mod secrets;
 pub mod server;
 pub mod settings;
 pub mod transfers;
+mod upgrade;
 
 pub use bulkhead_s3_client as s3;
 

@@ -118,10 +118,6 @@ pub const RENEWED_CELL_CERTIFICATE_VALIDITY: Duration = Duration::from_hours(90 
 pub const CERTIFICATION_TIMEOUT: Duration = Duration::from_secs(6 * 60 * 60);
 /// The number of excluded cells that are listed in the record of why an account was placed in its cell.
 pub const EXCLUSION_REASONS_LISTED_MAX: usize = 32;
-/// The number of objects of a purged account that are deleted concurrently. After [`PURGE_PAGES_PER_ROUND`] pages of
-/// 1,000 objects, the purge switches to the next account.
-pub const PURGE_CONCURRENCY: usize = 16;
-pub const PURGE_PAGES_PER_ROUND: usize = 10;
 /// How long a purge waits after finding a version that is protected by Object Lock. This can happen if the lock was set
 /// just before the account's keys were disabled.
 pub const PURGE_OBJECT_LOCK_RETRY_PAUSE: Duration = Duration::from_hours(1);

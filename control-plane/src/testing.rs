@@ -37,9 +37,7 @@ use bulkhead_model::{
         control_plane::{FleetProcess, ResourceAmounts},
     },
 };
-use bulkhead_raft_store::{
-    ApplyOutput, Replica, ReplicaConfig, StateColumnFamily, StateMachine, StateReader, StoreError,
-};
+use bulkhead_raft_store::{Replica, ReplicaConfig};
 use bulkhead_service::{
     Env,
     auth::Token,
@@ -65,23 +63,6 @@ pub const BLUEPRINT: &str = include_str!("../../blueprints/dev.toml");
 
 type SharedFakeCell = Arc<Mutex<cell::FakeCell>>;
 
-/// The directory's state machine, simulating a build whose newest supported format version is the given number.
-struct FormatLimitedStateMachine(u8);
-
-impl StateMachine for FormatLimitedStateMachine {
-    fn families(&self) -> &'static [StateColumnFamily] {
-        DirectoryMachine.families()
-    }
-
-    fn newest_format(&self) -> u8 {
-        self.0
-    }
-
-    fn apply(&self, view: &dyn StateReader, command: &[u8]) -> Result<ApplyOutput, StoreError> {
-        DirectoryMachine.apply_at_version(self.newest_format(), view, command)
-    }
-}
-
 /// A control-plane node and its simulated cell `c1`. Wall time stands still until a test advances it.
 pub struct ControlPlaneFixture {
     pub cx: Context,
@@ -102,21 +83,9 @@ impl ControlPlaneFixture {
     /// Starts a node that has not yet compared its directory with the contents of the cells, as every node must at
     /// startup.
     pub async fn start_with_unverified_directory() -> Self {
-        Self::start_with_state_machine(Arc::new(DirectoryMachine)).await
-    }
-
-    /// Like [`ControlPlaneFixture::start_with_unverified_directory`], but the directory is never upgraded beyond format
-    /// version `format`.
-    pub async fn start_at_format(format: u8) -> Self {
-        let fixture = Self::start_with_state_machine(Arc::new(FormatLimitedStateMachine(format))).await;
-        assert!(fixture.cx.directory.wait_until_format_supported(format).await);
-        fixture
-    }
-
-    async fn start_with_state_machine(state_machine: Arc<dyn StateMachine>) -> Self {
         let temp_dir = tempfile::tempdir().expect("a temporary directory");
         let env = Env::for_tests(1);
-        let directory = Directory::new(open_replica(&temp_dir, state_machine, &env).await, env.clone());
+        let directory = Directory::new(open_replica(&temp_dir, &env).await, env.clone());
         let cell = SharedFakeCell::default();
         let fake_cell_server =
             server::serve(&env, loopback(), ListenerOptions::new("fake cell"), cell::routes(Arc::clone(&cell)));
@@ -350,7 +319,7 @@ pub fn test_tokens(env: &Env) -> ConfiguredTokens {
     }
 }
 
-async fn open_replica(temp_dir: &TempDir, state_machine: Arc<dyn StateMachine>, env: &Env) -> Replica {
+async fn open_replica(temp_dir: &TempDir, env: &Env) -> Replica {
     let node = NodeId(1);
     let az = "az-a".parse().expect("a valid name");
     let peer = loopback();
@@ -367,8 +336,11 @@ async fn open_replica(temp_dir: &TempDir, state_machine: Arc<dyn StateMachine>, 
     };
 
     let az = config.az.clone();
-    let replica = Replica::open(config, state_machine, env.clone()).await.expect("a new directory");
+    let replica = Replica::open(config, Arc::new(DirectoryMachine), env.clone()).await.expect("a new directory");
     replica.form_group(&[Member { node, az, peer_address: peer }]).await.expect("formed");
+    while replica.format_version() != crate::directory::format::NEWEST {
+        tokio::time::sleep(std::time::Duration::from_millis(1)).await;
+    }
     replica
 }
 

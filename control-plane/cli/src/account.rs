@@ -233,14 +233,6 @@ pub enum Command {
         #[command(flatten)]
         options: rewind::RewindOptions,
     },
-    /// Alias for `undelete`, or for `rewind` with --at or --cancel.
-    #[command(hide = true, after_help = "Example: bulkhead account restore team-a")]
-    Restore {
-        /// Account name, email address or id.
-        account: AccountRef,
-        #[command(flatten)]
-        options: rewind::RewindOptions,
-    },
     /// Review paused rules, withdrawn access and pending KMS key deletions.
     ///
     /// A rewind, a restore or a forced failover pauses lifecycle rules so that they do not delete data unexpectedly. A
@@ -349,12 +341,7 @@ impl Command {
                 Ok(Output::message(format!("Deleted account {account}.")))
             }
             Self::Undelete { account } => account_output(api.call(accounts::UNDELETE.with_ids(&account)).await?),
-            Self::Rewind { account, options } | Self::Restore { account, options } => {
-                match options.run(api, &account).await? {
-                    Some(output) => Ok(output),
-                    None => account_output(api.call(accounts::UNDELETE.with_ids(&account)).await?),
-                }
-            }
+            Self::Rewind { account, options } => options.run(api, &account).await,
             Self::Timers(command) => command.run(api).await,
             Self::UndoLog { account, days, bucket, yes } => rewind::undo_log(api, &account, days, bucket, yes).await,
             Self::EraseHistory(command) => command.run(api).await,

@@ -411,7 +411,6 @@ impl Restore {
             .transpose()
             .map_err(CliError::Failed)?;
 
-        // The default is sent too, because an older control plane would otherwise drop the locks.
         let keep_locks = self.bucket.is_some().then_some(self.keep_locks || !self.drop_locks);
         let kind = match self.bucket {
             None => RestoreKind::Account { to: self.to },

@@ -9,12 +9,7 @@ use crate::{
 };
 use bulkhead_api::Account;
 use bulkhead_control_plane::{
-    http::{
-        endpoint::{EndpointSpec, ResolvedEndpoint},
-        openapi,
-    },
-    limits::CLI_REQUEST_TIMEOUT,
-    provision::local::plan::loopback,
+    http::endpoint::ResolvedEndpoint, limits::CLI_REQUEST_TIMEOUT, provision::local::plan::loopback,
 };
 use bulkhead_hosting::{
     host_dir::{self, HostDir},
@@ -323,12 +318,6 @@ impl Connection {
     pub async fn call_for_text<A>(&self, target: ResolvedEndpoint<(), A>) -> Result<String, CliError> {
         let response = self.send_to_any_node(target.method, &target.path, Bytes::new()).await;
         Ok(String::from_utf8_lossy(&response.map_err(|error| self.to_cli_error(error))?).into_owned())
-    }
-
-    /// Returns whether the control plane's version implements this API call, according to its OpenAPI document.
-    pub async fn supports(&self, call: &EndpointSpec) -> Result<bool, CliError> {
-        let document = self.call(openapi::DOCUMENT).await?;
-        Ok(document.get("paths").is_some_and(|paths| paths.get(call.path).is_some()))
     }
 
     /// Lists all accounts, ordered by id.

@@ -19,12 +19,8 @@ pub async fn fetch_damaged_objects(
     api: &Connection,
     is_selected: impl Fn(&DamagedObject) -> bool,
 ) -> Result<Vec<DamagedObject>, CliError> {
-    match api.call(backups::DAMAGED_OBJECTS).await {
-        // An older control plane does not have this route. Its transfers never skip damaged objects, so there is
-        // nothing to report.
-        Err(CliError::Failed(_)) if !api.supports(&backups::DAMAGED_OBJECTS.spec).await? => Ok(Vec::new()),
-        result => Ok(result?.into_iter().filter(|object| !object.is_deleted && is_selected(object)).collect()),
-    }
+    let objects = api.call(backups::DAMAGED_OBJECTS).await?;
+    Ok(objects.into_iter().filter(|object| !object.is_deleted && is_selected(object)).collect())
 }
 
 /// Formats the objects as a list. Returns an empty string if there are none.

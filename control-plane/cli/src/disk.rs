@@ -107,9 +107,6 @@ impl Command {
         }
 
         let api = &options.connect()?;
-        if !matches!(self, Self::List { .. }) && !api.supports(&cells::ADD_DISK.spec).await? {
-            return Err(CliError::Failed("the control plane's build cannot change disks; upgrade it first".into()));
-        }
 
         match self {
             Self::Prepare(_) => unreachable!("handled before connecting"),
@@ -188,9 +185,7 @@ impl NodeDisks {
             .storage
             .map(|storage| (storage.disks, storage.repair_progress, storage.shard_disks))
             .unwrap_or_default();
-        let older_build_message =
-            || format!("the node or the control plane runs an older build; use `bulkhead cell show {cell}`");
-        let no_disk_report_reason = report.unreachable_reason.or_else(|| disks.is_empty().then(older_build_message));
+        let no_disk_report_reason = report.unreachable_reason;
         Self { node: format!("{cell}-{}", report.node), disks, repair_progress, shard_disks, no_disk_report_reason }
     }
 }

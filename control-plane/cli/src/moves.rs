@@ -244,8 +244,7 @@ pub async fn drain(api: &Connection, cell: &CellId, wait: WaitOption) -> Result<
 
         if clock.now() >= next_blocker_check_at {
             next_blocker_check_at = clock.now() + PROGRESS_LINE_INTERVAL;
-            // An older control plane does not have this route.
-            let blockers = api.call_optional(moves::DRAIN_BLOCKERS.with_ids(&cell)).await?.unwrap_or_default();
+            let blockers = api.call(moves::DRAIN_BLOCKERS.with_ids(&cell)).await?;
             for blocker in blockers.iter().filter(|blocker| !printed_blockers.contains(*blocker)) {
                 let line = api.add_account_names(&format!("The drain is waiting: {blocker}")).await;
                 progress.log(clock.wall_time(), &line);
@@ -285,8 +284,7 @@ pub async fn drain(api: &Connection, cell: &CellId, wait: WaitOption) -> Result<
     Ok(cell_status)
 }
 
-/// Formats the suggested moves for `bulkhead fleet`. Returns an empty string if the control plane is too old to suggest
-/// any.
+/// Formats the suggested moves for `bulkhead fleet`. Returns an empty string if they cannot be fetched.
 pub async fn format_proposed_moves(api: &Connection) -> String {
     let format_line = |proposal: &ProposedMove| {
         let ProposedMove { account_id, from, to, reason } = proposal;

@@ -108,9 +108,8 @@ async fn save_and_confirm(options: &GlobalOptions, file: &Path, confirms: bool) 
     // Check this host's files first, because that error is the more helpful one on a machine that lacks them.
     RecoveryFile::from_host(&host_dir)?;
     let api = options.connect()?;
-    // A control plane with an older build has no rotations.
-    let secrets = api.call_optional(rotation::LIST.without_ids()).await?;
-    if secrets.as_ref().is_some_and(|secrets| secrets.rotation.is_some()) {
+    let secrets = api.call(rotation::LIST).await?;
+    if secrets.rotation.is_some() {
         eprintln!("warning: secrets are being rotated; save the recovery file again when that has finished");
     }
 
@@ -123,9 +122,7 @@ async fn save_and_confirm(options: &GlobalOptions, file: &Path, confirms: bool) 
         false => "",
     };
     recovery_file.write(&host_dir, file)?;
-    if confirms
-        && let Some(secrets) = secrets.filter(|secrets| secrets.is_recovery_file_outdated && secrets.rotation.is_none())
-    {
+    if confirms && secrets.is_recovery_file_outdated && secrets.rotation.is_none() {
         api.call_with_body(rotation::CONFIRM_RECOVERY_FILE, &SavedRecoveryFile { revision: secrets.revision }).await?;
     }
 

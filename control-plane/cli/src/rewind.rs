@@ -69,24 +69,19 @@ struct Preview {
 }
 
 impl RewindOptions {
-    /// Previews, starts or cancels a rewind. Returns `None` if neither `--at` nor `--cancel` is specified.
-    pub async fn run(self, api: &Connection, account: &AccountRef) -> Result<Option<Output>, CliError> {
-        if self.cancel {
-            return cancel(api, account).await.map(Some);
-        }
-
-        let (Self { at: Some(time_text), bucket, prefix, show, yes: confirmation, wait, .. }, env) =
-            (self, Env::system())
-        else {
-            return Ok(None);
+    /// Previews, starts or cancels a rewind.
+    pub async fn run(self, api: &Connection, account: &AccountRef) -> Result<Output, CliError> {
+        let Self { at: Some(time_text), cancel: false, bucket, prefix, show, yes: confirmation, wait } = self else {
+            return cancel(api, account).await;
         };
+        let env = Env::system();
 
         let target_time = parse_past_time("--at", &time_text, env.clock.wall_time()).map_err(CliError::Failed)?;
         let target = RewindTarget { at: target_time, bucket, prefix };
         if show || confirmation.will_prompt() {
             let preview = preview(api, account, &target).await?;
             if show {
-                return Ok(Some(Output::new(format_preview(&preview, &target), &preview)));
+                return Ok(Output::new(format_preview(&preview, &target), &preview));
             }
             confirmation.confirm(&format_preview(&preview, &target))?;
         }
@@ -104,7 +99,7 @@ impl RewindOptions {
 
             if rewind.finished_at.is_some() || env.clock.now() >= deadline {
                 let is_incomplete = rewind.counts.failed > 0 || rewind.finished_at.is_none() && wait.wait > 0;
-                return Ok(Some(report_rewind(api, account, &rewind).await.with_exit_status(is_incomplete.into())));
+                return Ok(report_rewind(api, account, &rewind).await.with_exit_status(is_incomplete.into()));
             }
 
             let compared_keys = format_count(rewind.counts.compared, "key");

@@ -1,8 +1,7 @@
 //! The file that configures a node's cell endpoint: the S3 listeners through which clients reach the node without a
 //! router.
 //!
-//! Older builds reject an `[endpoint]` table in a node's main configuration, so the table is kept in a separate file to
-//! allow rollbacks.
+//! The table is kept apart from the node's main configuration, so that a node starts even if the table is invalid.
 
 use crate::{error::HostError, files::write_atomically};
 use std::{

@@ -412,7 +412,7 @@ pub struct DiskReport {
     pub free_bytes: u64,
     /// Whether the kernel reports a spinning disk. Absent if that is unknown.
     pub rotational: Option<bool>,
-    /// The size of the file system, without the space that is reserved for root. Older agents report 0.
+    /// The size of the file system, without the space that is reserved for root.
     pub total_bytes: u64,
     /// The names of the directories on an additional disk, which are those of the nodes that keep chunks on it.
     pub nodes: Vec<String>,
@@ -435,14 +435,13 @@ pub struct HostReport {
     pub installed_builds: Vec<String>,
     /// Free bytes of all its disks.
     pub free_bytes: u64,
-    /// One entry for each file system, starting with the one that holds a node's index. Older builds report an empty
-    /// list.
+    /// One entry for each file system, starting with the one that holds a node's index.
     pub disks: Vec<DiskReport>,
     /// The nodes whose data is on the host.
     pub nodes: Vec<NodeRef>,
     /// The allocations with which those nodes were created.
     pub allocations: Allocations,
-    /// The build of the agent. Absent if the agent is too old to run several cells.
+    /// The build of the agent.
     pub agent_build: Option<String>,
     /// When the shared configuration that the host has stored was changed.
     pub config_changed_at: Option<Timestamp>,
@@ -461,7 +460,7 @@ pub struct HostReport {
     pub revoked_keys_digest: Option<String>,
     /// The time at which the host's certificate expires.
     pub certificate_expires_at: Option<Timestamp>,
-    /// The host's own certificate. Absent if the agent is too old to store certificates for roles.
+    /// The host's own certificate. Absent if the agent cannot read it.
     pub certificate: Option<CertificateReport>,
     pub role_certificates: Vec<CertificateReport>,
     /// The [`RotationStep::id`] whose files all processes of the host use.
@@ -551,7 +550,7 @@ pub struct ServerDesiredState {
     /// As in [`HostDesiredState::revoked_keys`].
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub revoked_keys: Vec<String>,
-    /// The ETag of this desired state, to be sent in the next report. Older builds omit it.
+    /// The ETag of this desired state, to be sent in the next report.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[serde(rename = "tag")]
     pub desired_state_etag: Option<String>,
@@ -578,7 +577,7 @@ pub struct ReportResponse {
     /// New certificates for the host's processes, by role.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub role_certificates: BTreeMap<String, String>,
-    /// The ETag of this desired state, to be sent in the next report. Older builds omit it.
+    /// The ETag of this desired state, to be sent in the next report.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[serde(rename = "tag")]
     pub desired_state_etag: Option<String>,

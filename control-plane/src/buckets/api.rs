@@ -4,7 +4,6 @@
 use super::endpoints;
 use crate::{
     accounts::plan::unsent,
-    cell_client::CellError,
     context::Context,
     directory::{
         command::{Command, CommandResult},

@@ -9,24 +9,17 @@ use bulkhead_transfer::{
     ticket::{PublicKey, Ticket},
     unsent_writes::{EXPELLED_INDEX_PATH, EXPELLED_KEY_PATH, ExpelledIndexSummary},
 };
-use http::{Method, StatusCode};
+use http::Method;
 use std::net::SocketAddr;
 
 impl CellAdminClient {
-    /// Returns a summary of an expelled node's index, or `None` if the node's build is too old to send its writes.
+    /// Returns a summary of an expelled node's index.
     ///
     /// # Errors
     /// Fails if the node is no longer in the cell's record or does not respond. The same applies to all calls below.
-    pub async fn expelled_index_summary(
-        &self,
-        cell: &CellId,
-        node: NodeId,
-    ) -> Result<Option<ExpelledIndexSummary>, CellError> {
+    pub async fn expelled_index_summary(&self, cell: &CellId, node: NodeId) -> Result<ExpelledIndexSummary, CellError> {
         let address = self.admin_address_of(cell, node)?;
-        match self.call_node(cell, address, Method::GET, EXPELLED_INDEX_PATH, None::<&()>).await {
-            Err(CellError::Rejected { status: StatusCode::NOT_FOUND, .. }) => Ok(None),
-            result => result.map(Some),
-        }
+        self.call_node(cell, address, Method::GET, EXPELLED_INDEX_PATH, None::<&()>).await
     }
 
     /// Returns a transfer client that can only search and read the expelled node's writes.

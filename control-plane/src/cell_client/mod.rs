@@ -401,22 +401,19 @@ impl CellAdminClient {
         self.get_from_all_nodes(cell, nodes, "/admin/v1/replica").await
     }
 
-    /// Returns the newest index format that any node of the cell writes, or `None` if the cell's build is too old to
-    /// report one.
-    pub async fn index_format(&self, cell: &CellId, nodes: &[CellNode]) -> Result<Option<u8>, CellError> {
+    /// Returns the newest index format that any node of the cell writes.
+    pub async fn index_format(&self, cell: &CellId, nodes: &[CellNode]) -> Result<u8, CellError> {
         let formats = self
             .index_replica_statuses(cell, nodes)
             .await?
             .into_iter()
             .filter_map(|(_, replica)| Some(replica.ok()?.format));
         if let Some(format) = formats.max() {
-            return Ok(Some(format));
+            return Ok(format);
         }
 
-        match self.call_any_node_concurrently(cell, Method::GET, "/admin/v1/replica", None::<()>).await {
-            Err(CellError::Rejected { status: StatusCode::NOT_FOUND, .. }) => Ok(None),
-            response => response.map(|replica: IndexFormatAndDigests| Some(replica.format)),
-        }
+        let response = self.call_any_node_concurrently(cell, Method::GET, "/admin/v1/replica", None::<()>).await;
+        response.map(|replica: IndexFormatAndDigests| replica.format)
     }
 
     /// Returns the load of all nodes of a cell. A node that does not respond is included with its error.

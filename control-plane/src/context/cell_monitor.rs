@@ -64,9 +64,7 @@ struct RequestCounters {
 
 impl From<&NodeLoad> for RequestCounters {
     fn from(load: &NodeLoad) -> Self {
-        // A node that runs an older build does not count responses.
-        let responded = if load.completed > 0 { load.completed } else { load.admitted };
-        Self { admitted: load.admitted, responded, failed: load.failed }
+        Self { admitted: load.admitted, responded: load.completed, failed: load.failed }
     }
 }
 
@@ -186,8 +184,8 @@ impl CellMonitor {
         let unused = reserved_unused.unwrap_or_default();
         let reserved = &cell.reserved;
 
-        // Cap the unused amount at the total of all reservations. A cell with an older build also counts quotas as
-        // reserved, and would report too much.
+        // Cap the unused amount at the total of all reservations. If an account's settings in the cell have no
+        // reservation, the cell counts its quota as reserved, and reports too much.
         let used_amount =
             |reserved: u64, stored: u64, unused: u64| reserved.max(stored.saturating_add(unused.min(reserved)));
         ResourceAmounts {

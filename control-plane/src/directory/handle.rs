@@ -60,13 +60,6 @@ impl Directory {
         Self { replica, env, change_notify: Arc::default(), listeners, cell_cache: cells, pending_item_cache: pending }
     }
 
-    /// Waits up to [`FORMAT_VERSION_TIMEOUT`] until all control plane nodes can read format `version`. Returns false on
-    /// timeout.
-    pub async fn wait_until_format_supported(&self, version: u8) -> bool {
-        self.wait_for_format(version, self.env.clock.now() + FORMAT_VERSION_TIMEOUT).await;
-        self.replica.format_version() >= version
-    }
-
     /// Waits up to [`FORMAT_VERSION_TIMEOUT`] for `gate` to open. Returns false on timeout.
     pub async fn wait_for_gate(&self, gate: Gate) -> bool {
         let deadline = self.env.clock.now() + FORMAT_VERSION_TIMEOUT;

@@ -47,8 +47,7 @@ pub enum ProcessGroup {
     Cell(CellId),
     Routers,
     ControlPlane,
-    /// Transfer workers are upgraded after the last wave. They have no wave of their own, because older builds could
-    /// not decode a rollout record that contained one.
+    /// Transfer workers are upgraded after the last wave. The rollout's record has no wave for them.
     Workers,
 }
 

@@ -98,7 +98,7 @@ async fn status(State(cx): State<Context>) -> ApiResult<RolloutStatus> {
         proven_builds: proofs.0,
         unproven_cells: unproven,
         builds_parent_dir: provisioner.builds_parent_dir(),
-        can_share_hosts: cx.provisioner.host_provisioner().is_some_and(|hosts| hosts.can_share_hosts()),
+        can_share_hosts: cx.provisioner.host_provisioner().is_some(),
     }))
 }
 

@@ -52,7 +52,7 @@ pub struct RolloutStatus {
     /// The directory that contains `builds/` on the responding machine.
     #[serde(rename = "home")]
     pub builds_parent_dir: PathBuf,
-    /// Whether a trial cell can run on hosts that have other cells.
+    /// Whether the fleet runs on hosts, where a trial cell can share hosts with other cells.
     #[serde(default)]
     pub can_share_hosts: bool,
 }

@@ -95,9 +95,6 @@ pub struct FakeCell {
     pub inventory_digest_delay: std::time::Duration,
     /// If set, calls that change the cell, and some queries, respond with this status and have no effect.
     pub forced_status: Option<StatusCode>,
-    /// Whether the cell's build predates `AccountDocument` (an account's whole state in one request) and the `purging`
-    /// setting.
-    pub is_old_build: bool,
     /// The cell's node restarted with an empty disk.
     pub has_empty_disk: bool,
     /// The format version that the cell reports for its index.
@@ -154,13 +151,11 @@ fn apply_change(cell: &SharedFakeCell, change: impl FnOnce(&mut FakeCell)) -> St
     StatusCode::NO_CONTENT
 }
 
-/// Reports the format version of the cell's index. If the test has not set one, responds with 404 if the cell simulates
-/// an old build, and otherwise with 503.
+/// Reports the format version of the cell's index. If the test has not set one, responds with 503.
 async fn replica_status(State(cell): State<SharedFakeCell>) -> Result<axum::Json<IndexFormatAndDigests>, StatusCode> {
     let cell = cell.lock();
-    let error_status = if cell.is_old_build { StatusCode::NOT_FOUND } else { StatusCode::SERVICE_UNAVAILABLE };
-    let format = cell.format_version;
-    Ok(axum::Json(IndexFormatAndDigests { format: format.ok_or(error_status)?, digests: BTreeMap::new() }))
+    let format = cell.format_version.ok_or(StatusCode::SERVICE_UNAVAILABLE)?;
+    Ok(axum::Json(IndexFormatAndDigests { format, digests: BTreeMap::new() }))
 }
 
 async fn public_key(State(cell): State<SharedFakeCell>) -> Result<axum::Json<PublicKey>, StatusCode> {

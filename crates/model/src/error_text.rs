@@ -144,11 +144,6 @@ pub fn split_invalid_field_error(message: &str) -> Option<(&str, &str)> {
     message.split_once(" is ").filter(|(field, _)| !field.contains(' '))
 }
 
-/// Whether the message of an S3 `AccessDenied` error reports an object lock. S3 has no separate code for that.
-pub fn is_object_lock_denial(message: &str) -> bool {
-    message.contains("protected by object lock")
-}
-
 /// Whether `terraform apply` failed because another run changed the state. Its exit code is 1 for every error.
 pub fn is_stale_terraform_plan(output: &str) -> bool {
     output.contains("plan is stale")
@@ -229,9 +224,6 @@ mod tests {
 
     #[test]
     fn errors_of_other_programs_are_translated() {
-        assert!(is_object_lock_denial("Access Denied because object protected by object lock: this version is kept."));
-        assert!(!is_object_lock_denial("Access Denied"));
-
         assert!(is_stale_terraform_plan("Error: Saved plan is stale / The given plan file can no longer be applied"));
         assert!(!is_stale_terraform_plan("Error: Error acquiring the state lock"));
 

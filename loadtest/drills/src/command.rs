@@ -29,7 +29,6 @@ enum Command {
     /// Kill servers under load and verify every object
     ///
     /// Kills cell nodes, the router and the control plane.
-    #[command(alias = "drill")]
     Chaos(chaos::ChaosOptions),
     /// Test health checks and runbooks against common faults
     ///
@@ -92,7 +91,6 @@ enum Command {
     /// Damage an account, rewind it and verify every object
     ///
     /// Overwrites or deletes 30% of the objects before the rewind.
-    #[command(alias = "restore")]
     Rewind(rewind::RewindOptions),
     /// Check that exactly one concurrent conditional write succeeds
     Racers(racers::RacersOptions),

@@ -144,7 +144,6 @@ def operator_guards(fleet, console):
 
 
 def links_and_outages(fleet, console):
-    assert "console" not in Path(fleet.data, "router.toml").read_text(), "older builds would reject the file"
     fleet.run("account", "suspend", "dev")
     wait("the suspension", lambda: console.s3("GET", "/").status == 403)
     options = ("--uncertified", "--port", fleet.port, "--blueprints", Path(fleet.dir, "blueprints"))

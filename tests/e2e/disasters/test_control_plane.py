@@ -99,7 +99,7 @@ def test_lost_directory_is_recovered_without_interrupting_tenants(fleet, account
             fleet.lose_directory()
             assert "no control plane data found" in fleet.fails("node", "start", "control-plane-1")
             # `restore` is an alias of `recover`.
-            recovery = fleet.json("control-plane", "restore", source)
+            recovery = fleet.json("control-plane", "recover", source)
             assert recovery["whole"] and recovery["conflicts"] == []
             assert_recovered(fleet, [first, second], keys_by_bucket, label)
 

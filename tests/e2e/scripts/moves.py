@@ -216,7 +216,7 @@ def lost_directory():
         # A router that starts asks for the whole table first, and refuses one that is older than its own.
         command("node", "stop", "router-1")
         command("node", "start", "--wait=0", "router-1")
-        restored = ask("control-plane", "restore", source)
+        restored = ask("control-plane", "recover", source)
         equal((restored["whole"], restored["conflicts"], moved.cell(), fenced.cell()), (True, [], moved.other, fenced.first), source)
     until("the fenced account moves", lambda: "Moved " in command("account", "move", fenced.id, "--to", fenced.other, fails=None))
     # The copy that the directory has forgotten is in nobody's way.

@@ -80,7 +80,7 @@ def everything():
     s3.delete_bucket(Bucket=gone)
     s3.delete_bucket_tagging(Bucket=plain)
     iam.delete_user_policy(UserName="reader", PolicyName="reads")
-    bad, restore = everything(plain, versioned), ["account", "restore", tenant.id, "--at"]
+    bad, restore = everything(plain, versioned), ["account", "rewind", tenant.id, "--at"]
 
     assert "is outside the undo log" in command(*restore, "2020-01-01", fails=True)
     assert "now or at the requested time" in command(*restore, at.isoformat(), "--bucket", "nonsense", fails=True)

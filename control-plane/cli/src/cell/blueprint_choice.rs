@@ -100,12 +100,5 @@ pub async fn fit(api: &Connection, options: FitOptions<'_>) -> Result<Blueprint,
 
 /// Returns whether the fleet runs on hosts.
 pub async fn has_hosts(api: &Connection) -> Result<bool, CliError> {
-    match api.call_optional(cells::PROVISIONER.without_ids()).await? {
-        Some(provisioner) => Ok(provisioner.has_hosts),
-        // An older control plane does not have this route, but rejects host commands if it has no hosts.
-        None => match api.call(hosts::LIST).await {
-            Err(CliError::Failed(_)) => Ok(false),
-            result => result.map(|_| true),
-        },
-    }
+    Ok(api.call(cells::PROVISIONER).await?.has_hosts)
 }

@@ -48,7 +48,6 @@ pub enum Command {
     /// Accounts, access keys and buckets that are missing from the snapshot are imported from the cells before routers
     /// are updated. Tenants can keep reading and writing objects during the recovery.
     #[command(after_help = "Example: bulkhead control-plane recover --from-cells")]
-    #[command(alias = "restore")]
     Recover(recover::Recover),
     /// Show the progress of a recovery and any conflicts to resolve.
     #[command(after_help = "Example: bulkhead control-plane recovery")]

@@ -203,7 +203,7 @@ async fn add_resources(api: &Connection, account: &Account, table: &mut schema::
 
     let user_names: Vec<String> = users.iter().map(|user| user.name.clone()).collect();
     let mut current = fetch_settings(api, id, bucket_names, user_names).await?;
-    let custom_keys = api.call_optional(accounts::LIST_CUSTOM_KEYS.with_ids(&id)).await?.unwrap_or_default();
+    let custom_keys = api.call(accounts::LIST_CUSTOM_KEYS.with_ids(&id)).await?;
     table.keys = keys::export(&custom_keys, None);
     for user in users {
         let user_keys = keys::export(&custom_keys, Some(&user.name));

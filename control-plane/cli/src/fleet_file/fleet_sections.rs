@@ -132,12 +132,6 @@ async fn plan_hosts(
     let has_new_files = target.is_some() && target.as_ref().map(files_of) != current_target.map(files_of);
     let has_moved = target.as_ref().zip(current_target).is_some_and(|(new, old)| new.location != old.location);
     plan.outdates_recovery_file = has_new_files || has_moved;
-    if has_new_files
-        && let Some(host) = all_hosts.iter().find(|host| host.roles.control_plane && host_wait::has_old_agent(host))
-    {
-        let reason = format!("the agent of host {} is too old to receive the files for backups", host.name);
-        return Err(source.error(&["backups"], format!("{reason}; upgrade its package and restart bulkhead-host")));
-    }
 
     hosts::plan(file, merged_overrides, files, &all_hosts, plan).await?;
     if run.is_dry_run {

@@ -50,9 +50,9 @@ impl CurrentHosts {
         Self { summary, overrides: Table::new(), host_dir: None, initial_domains: Vec::new(), wildcard_address }
     }
 
-    /// Returns `None` if the fleet does not run on hosts, or runs a build that cannot configure them.
+    /// Returns `None` if the fleet does not run on hosts.
     pub async fn fetch(api: &Connection, options: &GlobalOptions) -> Result<Option<Self>, CliError> {
-        if !api.call_optional(cells::PROVISIONER.without_ids()).await?.is_some_and(|info| info.has_hosts) {
+        if !api.call(cells::PROVISIONER).await?.has_hosts {
             return Ok(None);
         }
 

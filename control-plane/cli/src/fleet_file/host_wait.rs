@@ -107,12 +107,8 @@ fn pending_hosts(
     pending
 }
 
-pub fn has_old_agent(host: &Host) -> bool {
-    host.report.as_ref().is_some_and(|report| report.agent_build.is_none())
-}
-
 fn is_configurable(host: &Host) -> bool {
-    host.report.is_some() && !has_old_agent(host) && host.state != HostState::Drained
+    host.report.is_some() && host.state != HostState::Drained
 }
 
 fn is_outdated(host: &Host, changed_at: Option<Timestamp>) -> bool {
@@ -136,10 +132,7 @@ pub fn warnings(all_hosts: &[Host]) -> Vec<String> {
     let warning = |host: &Host| {
         let local_files: Vec<String> =
             host.report.iter().flat_map(|report| report.override_digests.keys().cloned()).collect();
-        let text: String = if has_old_agent(host) {
-            "ignores the fleet file, because its agent is too old. Upgrade its package and restart bulkhead-host."
-                .into()
-        } else if !is_configurable(host) {
+        let text: String = if !is_configurable(host) {
             "is drained or not reporting. It gets the configuration when it is back.".into()
         } else if !local_files.is_empty() {
             format!("has its own {} in /etc/bulkhead/host.d, which takes precedence.", local_files.join(" and "))

@@ -249,11 +249,10 @@ fn state_label(state: HostState) -> &'static str {
     }
 }
 
-/// Returns the number of a host's disks and their total size, such as `3 (12.0 TiB)`. Older agents report no size.
+/// Returns the number of a host's disks and their total size, such as `3 (12.0 TiB)`.
 fn describe_disks(disks: &[DiskReport]) -> String {
     match (disks.len(), disks.iter().map(|disk| disk.total_bytes).sum::<u64>()) {
         (0, _) => String::new(),
-        (count, 0) => count.to_string(),
         (count, total_bytes) => format!("{count} ({})", format_bytes(total_bytes)),
     }
 }

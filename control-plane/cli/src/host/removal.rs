@@ -3,7 +3,7 @@
 use super::hosts_output;
 use crate::{
     CliError, Connection, Output,
-    endpoints::{cells, hosts, rollouts},
+    endpoints::{cells, hosts},
     operation::WaitOption,
     prompt::Confirmation,
     replace_node,
@@ -45,10 +45,6 @@ pub(super) async fn remove(
     let host_table = hosts_output(std::slice::from_ref(&host)).render(false);
     let effect =
         if host.is_standalone() { " The server stops, so clients must already use the new hosts." } else { "" };
-    // Sharing hosts and revoking keys need the same format of the directory.
-    if !api.call(rollouts::STATUS).await?.can_share_hosts {
-        eprintln!("Warning: the certificate of {name} stays valid, because the fleet's upgrade is not finished.");
-    }
     confirmation.confirm(&format!("{host_table}This removes host {name} from the fleet.{effect}"))?;
 
     for node in serving_nodes {

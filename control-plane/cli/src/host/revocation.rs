@@ -18,18 +18,13 @@ pub(super) async fn revoke(
     confirmation.confirm(&warning, name.as_str())?;
 
     api.call(hosts::REVOKE.with_ids(name).with_query("force", force.then_some(true))).await?;
-    let is_pending = |host: &&Host| host.lacks_revocations && !has_old_agent(host);
+    let is_pending = |host: &&Host| host.lacks_revocations;
     let describe_pending = |hosts: &[Host]| hosts.iter().find(is_pending).map(describe_progress);
     let all_hosts = poll_hosts_until(api, wait, describe_pending).await?;
 
     let is_unconfirmed = |host: &&Host| !host.is_revoked && (host.lacks_revocations || host.report.is_none());
     let unconfirmed: Vec<_> = all_hosts.iter().filter(is_unconfirmed).collect();
     Ok(Output::new(describe_result(&host, &unconfirmed), &all_hosts).with_exit_status((!unconfirmed.is_empty()).into()))
-}
-
-/// Whether the host's agent is from a release that ignores revocations.
-fn has_old_agent(host: &Host) -> bool {
-    host.report.as_ref().is_some_and(|report| report.agent_build.is_none())
 }
 
 fn describe_result(revoked: &Host, unconfirmed: &[&Host]) -> String {
@@ -41,9 +36,6 @@ fn describe_result(revoked: &Host, unconfirmed: &[&Host]) -> String {
         format!("Revoked {name}. These hosts have not confirmed that they refuse it: {}.\n", names.join(", "))
     };
 
-    if unconfirmed.iter().copied().any(has_old_agent) {
-        text.push_str("Their agents may be too old. Upgrade the package, and run `systemctl restart bulkhead-host`.\n");
-    }
     if revoked.roles.control_plane {
         text.push_str("It has the CA's key, so a thief can issue another certificate. Keep it off your network.\n");
     }

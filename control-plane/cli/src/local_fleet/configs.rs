@@ -128,6 +128,7 @@ struct RouterConfig<'a> {
     domains: [&'a str; 1],
     website_domains: [&'a str; 1],
     plain_http: bool,
+    console: ConsoleConfig,
     #[serde(skip_serializing_if = "Option::is_none")]
     s3_tls: Option<S3TlsConfig>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -138,11 +139,6 @@ struct RouterConfig<'a> {
 struct S3TlsConfig {
     listen: SocketAddr,
     certificates: [TlsFiles; 1],
-}
-
-#[derive(Serialize)]
-struct ConsoleFile {
-    console: ConsoleConfig,
 }
 
 #[derive(Serialize)]
@@ -213,6 +209,14 @@ pub fn write(
         false => address,
     };
 
+    let listen = public_or_local_address(layout.console_address());
+    // Connections from this machine to any IPv4 loopback address come from 127.0.0.1.
+    let local_address = if layout.listen_ip.is_ipv4() && layout.listen_ip.is_loopback() {
+        Ipv4Addr::LOCALHOST.into()
+    } else {
+        layout.listen_ip
+    };
+
     let router = RouterConfig {
         data: layout.file_path("router-1"),
         s3: public_or_local_address(layout.router_s3_address()),
@@ -222,6 +226,7 @@ pub fn write(
         domains: DOMAINS,
         website_domains: WEBSITE_DOMAINS,
         plain_http: allows_plain_http(layout),
+        console: ConsoleConfig { listen, plain_http: !listen.ip().is_loopback(), operator_networks: [local_address] },
         s3_tls: certificates::find_for_s3(&layout.data_dir).map(|certificate| S3TlsConfig {
             listen: public_or_local_address(layout.router_s3_tls_address()),
             certificates: [certificate.files],
@@ -229,18 +234,6 @@ pub fn write(
         tls: layout.mutual_tls_files(),
     };
 
-    let listen = public_or_local_address(layout.console_address());
-    // Connections from this machine to any IPv4 loopback address come from 127.0.0.1.
-    let local_address = if layout.listen_ip.is_ipv4() && layout.listen_ip.is_loopback() {
-        Ipv4Addr::LOCALHOST.into()
-    } else {
-        layout.listen_ip
-    };
-    let console = ConsoleConfig { listen, plain_http: !listen.ip().is_loopback(), operator_networks: [local_address] };
-
-    // The console's configuration is a separate file, because after a rollback an older router would reject a
-    // `[console]` table in its main configuration file.
-    write_atomically(&layout.file_path("router.console.toml"), &to_toml(&ConsoleFile { console }))?;
     configure_cell_endpoints(layout, options)?;
     Ok(write_atomically(&layout.file_path("router.toml"), &to_toml(&router))?)
 }

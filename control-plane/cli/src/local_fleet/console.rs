@@ -105,8 +105,7 @@ async fn check_console_responds(layout: &FleetLayout) -> Result<(), String> {
         .await;
     config.map(drop).map_err(|error| {
         format!(
-            "the console does not respond ({error}); restart the fleet with `bulkhead dev down` and `bulkhead dev up`, \
-             and check `bulkhead rollout status` for a router on an older build"
+            "the console does not respond ({error}); restart the fleet with `bulkhead dev down` and `bulkhead dev up`"
         )
     })
 }

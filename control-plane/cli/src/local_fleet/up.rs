@@ -11,15 +11,11 @@ use super::{
 };
 use crate::{
     CliError, Connection, Output, WaitOption,
-    endpoints::{cells, rollouts},
+    endpoints::cells,
     limits::{DEV_NODE_EXITS_MAX, DEV_OPERATION_TIMEOUT, DEV_READY_TIMEOUT},
 };
 use bulkhead_api::{Cell, CellState, ClosedBy, StampCell};
-use bulkhead_control_plane::{
-    directory::rules::cell,
-    limits::CELL_OBSERVATION_AGE_MAX,
-    provision::local::{self, plan},
-};
+use bulkhead_control_plane::{directory::rules::cell, limits::CELL_OBSERVATION_AGE_MAX, provision::local::plan};
 use bulkhead_hosting::{
     bootstrap::BootstrapMode,
     files::write_atomically,
@@ -149,7 +145,7 @@ pub async fn up(data_path: &Path, options: UpOptions) -> Result<Output, CliError
         fleet.wait_until_s3_responds(&credentials).await?;
     }
 
-    fleet.ensure_worker_ready(&api).await?;
+    fleet.ensure_worker_ready().await?;
     let console = console::create_link_or_warn(&fleet.layout, &api).await;
     if let Some(ready_file) = &options.ready_file {
         write_atomically(ready_file, &format!("http://{}\n{}\n", fleet.layout.router_s3_address(), console.url))?;
@@ -276,16 +272,9 @@ impl LocalFleet {
     }
 
     /// Adds the transfer worker if the fleet has none yet, and waits until it has connected to the control plane.
-    async fn ensure_worker_ready(&self, api: &Connection) -> Result<(), CliError> {
+    async fn ensure_worker_ready(&self) -> Result<(), CliError> {
         let spec = worker::configure(&self.layout, &self.process_manager)?;
         if self.process_manager.find(worker::NAME)?.is_none() {
-            // Do not add the worker while a rollout can still be rolled back, because a build that predates transfer
-            // workers could not read the file in which the worker's process is recorded.
-            let rollout = api.call(rollouts::STATUS).await?.rollout;
-            if rollout.is_some_and(|rollout| rollout.has_new_data_format && rollout.trial_build().is_some()) {
-                return Ok(());
-            }
-
             if !Path::new(&spec.argv[0]).is_file() {
                 eprintln!("Warning: {} is missing, so the control plane runs transfers itself.", spec.argv[0]);
                 return Ok(());
@@ -298,16 +287,6 @@ impl LocalFleet {
 
     /// Upgrades the fleet to the build of this executable, and returns the cells in their new state.
     async fn upgrade(&self, api: &Connection, cell_names: &[&str], cells: Vec<Cell>) -> Result<Vec<Cell>, CliError> {
-        // A control plane that predates rollouts cannot run one, so it is upgraded first.
-        if !api.supports(&rollouts::STATUS.spec).await? {
-            for node in self.layout.control_plane_nodes() {
-                let name = self.layout.control_plane_spec(&node).name;
-                local::rollouts::switch_build(&self.process_manager, &name, &self.layout.binary_dir, &self.env.clock)
-                    .await?;
-                self.wait_for_control_plane().await?;
-            }
-        }
-
         if !upgrade::upgrade_if_needed(&self.layout, api).await? {
             return Ok(cells);
         }

@@ -189,7 +189,7 @@ fn cli_command_or_description(entry: &AuditRecord) -> String {
         "BeginDeleteAccount" | "ForgetAccount" => "account delete",
         "CancelDeletion" => "(not deleted: the account has queued messages)",
         "SoftDeleteAccount" | "PurgeAccount" | "PurgeDeletedAccount" => "account delete --purge",
-        "RestoreAccount" => "account restore",
+        "RestoreAccount" => "account undelete",
         "SuspendAccount" => "account suspend",
         "ResumeAccount" => "account resume",
         "SetLimits" => "account limits",

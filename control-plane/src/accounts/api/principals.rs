@@ -2,17 +2,16 @@
 //! account in another cell.
 
 use crate::{
-    cell_client::CellError,
     context::Context,
     directory::{command::Rejection, read},
     http::{
-        error::{ApiResult, HttpError},
+        error::ApiResult,
         extract::{JsonBody, PathId},
     },
 };
 use axum::{Json, extract::State};
 use bulkhead_model::AccountId;
-use http::{Method, StatusCode};
+use http::Method;
 use std::collections::BTreeMap;
 
 pub async fn resolve_ids(

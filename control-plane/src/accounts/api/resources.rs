@@ -42,19 +42,11 @@ pub async fn change(
     Path(account): Path<String>,
     JsonBody(change): JsonBody<ResourceChange>,
 ) -> Result<StatusCode, HttpError> {
-    let sets_quota = matches!(change, ResourceChange::SetBucketQuota { .. });
     let (action, target, request) = build_request(change);
     let mut session = RootSession::open(&cx, &account).await?;
     let target = format!("{target} of account {}", session.account);
 
-    // A build without bucket quotas takes the request for a malformed CreateBucket.
-    let expected_code = if sets_quota { "MalformedXML" } else { "BucketAlreadyOwnedByYou" };
-    if session.send(&request, &[expected_code]).await?.is_none() && sets_quota {
-        return Err(HttpError::conflict(
-            "the account's cell runs a build without bucket quotas; upgrade the cell first",
-        ));
-    }
-
+    session.send(&request, &["BucketAlreadyOwnedByYou"]).await?;
     record_audit_entry(&cx, action, target).await;
     Ok(StatusCode::NO_CONTENT)
 }
@@ -178,10 +170,8 @@ async fn read_bucket(session: &mut RootSession, bucket: &str) -> Result<BucketSe
     let versioning = session.send(&get("versioning"), &[]).await?.map(to_text).unwrap_or_default();
     let object_lock = session.send(&get("object-lock"), &["ObjectLockConfigurationNotFoundError"]).await?.map(to_text);
     let policy = session.send(&get("policy"), &["NoSuchBucketPolicy"]).await?.map(to_text);
-    // A build without bucket quotas responds with a listing, which `max-keys` keeps empty.
-    let quota = session.send(&get("bucket-quota").query("max-keys", "0"), &[]).await?.map(to_text).unwrap_or_default();
-    // A build without imports also responds with a listing, which is not JSON.
-    let import = session.send(&get("import-state").query("max-keys", "0"), &[]).await?;
+    let quota = session.send(&get("bucket-quota"), &[]).await?.map(to_text).unwrap_or_default();
+    let import = session.send(&get("import-state"), &[]).await?;
     let import = import.and_then(|document| serde_json::from_slice::<BucketImport>(&document).ok());
 
     Ok(BucketSettings {

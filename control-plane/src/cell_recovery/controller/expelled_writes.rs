@@ -124,8 +124,6 @@ async fn read_summary_and_import_restrictions(
     node: &CellNode,
 ) -> anyhow::Result<ExpelledIndexSummary> {
     let index_summary = cx.cell_admin.expelled_index_summary(cell, node.node).await?;
-    let index_summary =
-        index_summary.context("the node's build cannot send them; restart it with the current build")?;
 
     // Import the node's restrictions (records of withdrawn access) first. They determine which KMS keys are saved, and
     // which ACL grants an object version keeps when it is merged into the account.

@@ -1,16 +1,11 @@
 //! `/v1/cells/{cell}/lifecycle`: the results of the S3 lifecycle rules of a cell's buckets.
 
 use crate::{
-    cell_client::CellError,
     context::Context,
-    http::{
-        error::{ApiResult, HttpError},
-        extract::PathId,
-    },
+    http::{error::ApiResult, extract::PathId},
 };
 use axum::{Json, extract::State};
 use bulkhead_model::{CellId, api::cell::CellLifecycle};
-use http::StatusCode;
 
 pub async fn show(State(cx): State<Context>, PathId(id): PathId<CellId>) -> ApiResult<CellLifecycle> {
     super::read_cell_record(&cx, &id).await?;
@@ -22,7 +17,7 @@ mod tests {
     use super::*;
     use crate::testing::ControlPlaneFixture;
     use bulkhead_model::api::cell::BucketLifecycle;
-    use http::Method;
+    use http::{Method, StatusCode};
 
     #[tokio::test]
     async fn lifecycle_report_is_forwarded_and_unknown_cell_is_not_found() {

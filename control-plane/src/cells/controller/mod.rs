@@ -45,7 +45,6 @@ use bulkhead_model::{
 };
 use bulkhead_service::{Env, fail_point::FailPoint, jobs::Job};
 use futures::{FutureExt as _, future::join_all};
-use http::StatusCode;
 use parking_lot::Mutex;
 use std::{
     collections::{BTreeMap, BTreeSet},

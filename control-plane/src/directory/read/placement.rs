@@ -14,7 +14,7 @@ use bulkhead_model::{CellId, Timestamp};
 use bulkhead_raft_store::{StateReader, StoreError};
 use std::collections::BTreeMap;
 
-/// Returns `None` for a node that was placed before directory format 13, or on a host with an older agent.
+/// Returns `None` for a node that was placed before directory format 13, or without an allocation.
 pub fn allocation(view: &dyn StateReader, node: &NodeRef) -> Result<Option<NodeAllocation>, StoreError> {
     Ok(get::<StoredAllocation>(view, keys::META, &keys::allocation(&node.name()))?.map(|stored| stored.0))
 }

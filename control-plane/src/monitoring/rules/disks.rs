@@ -136,8 +136,7 @@ fn disk_problem(node: &str, disk: &NodeDisk) -> Option<DetectedProblem> {
     Some(warning(kind, &format!("node {node}"), description, tenant_impact, format!("{first_action}{replace_command}")))
 }
 
-/// Returns the disk problems of a node that has one disk, or that runs an older build which reports all its disks as
-/// one.
+/// Returns the disk problems of a node that has one disk.
 fn single_disk_problems(node: &str, condition: &DiskCondition, slow_operations: &[String]) -> Vec<DetectedProblem> {
     let subject = &format!("node {node}");
     let replace_command = &format!("bulkhead node replace {node}");

@@ -58,13 +58,12 @@ pub fn process_problems(
     }
 
     if routers.is_empty() {
-        let description =
-            "no router has reported since this control plane node started (routers with older builds never report)";
+        let description = "no router has reported since this control plane node started";
         problems.push(warning(
             ProblemKind::RouterDown,
             "routers",
             description,
-            "the router endpoint is down, unless routers with older builds are running",
+            "the router endpoint is down",
             start_remediation,
         ));
     }

@@ -70,7 +70,7 @@ async fn capacity_reserved_by_old_set_limits_command_stays_until_changed() {
     let ada = create_account_ok(&fixture, "ada", json!({})).await;
     let limits = AccountLimits { read_requests: Some(300), ..AccountLimits::default() };
 
-    // Older builds send this command, which also reserves capacity equal to the limit.
+    // Old logs contain this command, which also reserves capacity equal to the limit.
     fixture.propose(Command::SetLimits { account: ada, limits }).await;
     let reserved = || fixture.cell_record("c1").reserved.requests;
     assert_eq!(reserved(), 300);

@@ -8,10 +8,7 @@ use crate::{
     context::config::HeadroomConfig,
     directory::read,
     limits::STAMP_ATTEMPTS_MAX,
-    placement::{
-        plan::headroom::blueprint_to_stamp,
-        rules::{headroom::retry_backoff, regions::RegionHeadroom},
-    },
+    placement::{plan::headroom::blueprint_to_stamp, rules::headroom::retry_backoff},
     testing::ControlPlaneFixture,
 };
 use bulkhead_api::{CellState, ClosedBy};

@@ -6,7 +6,7 @@ use super::{
     rules::ObservedHost,
 };
 use crate::{
-    directory::{format, read, record::placement::CellPurpose},
+    directory::{read, record::placement::CellPurpose},
     provision::ProvisionError,
 };
 use bulkhead_hosting::{
@@ -17,11 +17,6 @@ use bulkhead_model::{Blueprint, CellId};
 use bulkhead_raft_store::{StateReader, StoreError};
 
 impl HostProvisioner {
-    /// Returns whether the directory's format allows cells to share hosts.
-    pub fn can_share_hosts(&self) -> bool {
-        self.directory.raft_replica().format_version() >= format::V13
-    }
-
     /// Returns the resources that are reserved on a host.
     pub fn allocations(&self, view: &dyn StateReader, host: &ObservedHost) -> Result<Allocations, StoreError> {
         let mut allocations = Allocations::new();

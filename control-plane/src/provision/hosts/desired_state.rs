@@ -23,9 +23,9 @@ use bulkhead_service::auth::Token;
 use std::{collections::BTreeMap, net::IpAddr};
 
 /// The inputs that the desired states of all hosts share: the version of the in-memory index of host records, the
-/// control plane's addresses, the directory's format version, the result of `routers_serve_only_plain_http`, the time
-/// at which the configuration of the hosts was changed, and the revision of the fleet's secrets.
-pub(super) type SharedInputs = (u64, Vec<IpAddr>, u8, Option<bool>, Option<Timestamp>, u64);
+/// control plane's addresses, the result of `routers_serve_only_plain_http`, the time at which the configuration of the
+/// hosts was changed, and the revision of the fleet's secrets.
+pub(super) type SharedInputs = (u64, Vec<IpAddr>, Option<bool>, Option<Timestamp>, u64);
 
 impl HostProvisioner {
     /// The addresses of the control plane's voters. A standalone server comes last, and is listed even after it has

@@ -23,10 +23,7 @@ pub use secrets::DueCertificates;
 use super::{ProvisionError, blueprints::BlueprintStore, long_poll::LongPoll, reports::LatestReports};
 use crate::{
     directory::{
-        Directory,
-        change_tracking::ChangeTracker,
-        command::{hosts::HostCommand, placement::PlacementCommand},
-        keys, read,
+        Directory, change_tracking::ChangeTracker, command::placement::PlacementCommand, keys, read,
         record::hosts::DesiredState,
     },
     limits::hosts::HOST_UNREACHABLE_AFTER,

@@ -7,10 +7,7 @@ use super::{
     rules::ObservedHost,
 };
 use crate::{
-    directory::{
-        read,
-        record::{hosts::HostRecord, placement::CellPurpose, rollout::BuildRollout},
-    },
+    directory::record::{hosts::HostRecord, placement::CellPurpose, rollout::BuildRollout},
     provision::{
         ProvisionError,
         rollout_provisioner::{Process, ProcessGroup, RolloutProvisioner, TrialCell},

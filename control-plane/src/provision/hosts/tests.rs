@@ -3,12 +3,9 @@
 use super::{HostProvisioner, HostsConfig};
 use crate::{
     directory::{
-        command::{hosts::HostCommand, workers::WorkerCommand},
+        command::hosts::HostCommand,
         read,
-        record::{
-            hosts::{HostRecord, MaintenanceState, WorkerRole},
-            workers::WorkerRecord,
-        },
+        record::hosts::{HostRecord, MaintenanceState, WorkerRole},
     },
     hosts::{apply::tests::host_record, plan::hosts_with_problems},
     limits::hosts::HOST_UNREACHABLE_AFTER,

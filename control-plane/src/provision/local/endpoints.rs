@@ -21,7 +21,7 @@ const HTTP_PORT_OFFSET: u16 = 5;
 const HTTPS_PORT_OFFSET: u16 = 6;
 
 /// The settings that all cell endpoints share. `bulkhead dev up` saves them in a separate file next to the cells' file
-/// system directory, because an older control plane would reject them in its own configuration file.
+/// system directory.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct LocalEndpointSettings {
     pub router_port: u16,

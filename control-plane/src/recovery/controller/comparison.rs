@@ -34,7 +34,6 @@ use bulkhead_model::{
 };
 use bulkhead_raft_store::{StateReader, StoreError, View};
 use futures::future::{join_all, try_join_all};
-use http::StatusCode;
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,

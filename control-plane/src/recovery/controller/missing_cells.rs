@@ -12,7 +12,6 @@ use crate::{
         rules::cell,
     },
     limits::NODE_IDS_SKIPPED_ON_RECOVERY,
-    provision::temporary,
     recovery::{
         DirectoryReconciler,
         plan::discovery::{self, DiscoveredCell},

@@ -72,7 +72,7 @@ impl RecoveryNotesSender {
             Err(error @ CellError::Rejected { status: StatusCode::CONFLICT, .. }) => {
                 tracing::error!(cell = %cell_and_recovery_time.0, %error, "skipping this cell");
             }
-            // A cell that is down or runs an older build is retried later.
+            // A cell that is down is retried later.
             Err(error) => {
                 tracing::debug!(cell = %cell_and_recovery_time.0, %error, "could not send the fleet id or recovery \
                     notes to the cell");
@@ -142,8 +142,7 @@ impl PerCellController for RecoveryNotesSender {
 }
 
 /// Sends the fleet id, if given, and then the recovery notes. Returns whether the cell has the fleet id, and the
-/// result. A cell with an older build rejects the notes until it is upgraded, so there can be many retries. The caller
-/// omits the fleet id from them, because sending it causes a write in the cell.
+/// result. The caller omits the fleet id from retries, because sending it causes a write in the cell.
 async fn send_fleet_id_and_notes(
     cell_admin: &CellAdminClient,
     cell: &CellId,

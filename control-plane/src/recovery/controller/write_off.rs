@@ -7,7 +7,7 @@ use crate::{
     context::{Context, controller::Controller},
     directory::{
         Directory, DirectoryError,
-        command::{Command, DisasterRecoveryCommand, Proposal, Rejection},
+        command::{Command, DisasterRecoveryCommand, Rejection},
         read,
     },
     limits::{RECONCILE_INTERVAL, WRITE_OFF_ACCOUNTS_PER_COMMAND, WRITE_OFF_SCAN_BATCH},

@@ -5,7 +5,6 @@ use crate::{
     accounts::plan::restrictions,
     directory::{
         command::{Command, DisasterRecoveryCommand, RecoveryStep, recovery::ImportedAccount},
-        format::V14,
         read,
     },
     testing::ControlPlaneFixture,
@@ -34,7 +33,6 @@ struct ExpiryFixture {
 impl ExpiryFixture {
     async fn new() -> Self {
         let (fleet, repository) = fixture_with_backup_target().await;
-        assert!(fleet.cx.directory.wait_until_format_supported(V14).await);
         fs::create_dir_all(Path::new(&repository.target.location).join(format!("{}/{CHAIN}", account())))
             .expect("writable");
 

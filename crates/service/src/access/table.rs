@@ -86,7 +86,7 @@ pub const RULES: &[Rule] = &[
         "/admin/v1/accounts/{account}/purge", "/admin/v1/accounts/{account}/rekey",
         "/admin/v1/accounts/{account}/resend", "/admin/v1/accounts/{account}/restores",
         "/admin/v1/accounts/{account}/restores/cancel", "/admin/v1/accounts/{account}/restores/plan",
-        "/admin/v1/accounts/{account}/restrictions", "/admin/v1/accounts/{account}/settings",
+        "/admin/v1/accounts/{account}/restrictions",
         "/admin/v1/accounts/{account}/timers", "/admin/v1/accounts/{account}/timers/confirm",
         "/admin/v1/accounts/{account}/undo-log", "/admin/v1/accounts/{account}/undo-log/bucket",
         "/admin/v1/accounts/{account}/undo-log/erase", "/admin/v1/accounts/{account}/usage",

@@ -113,7 +113,7 @@ impl MockFleet {
     }
 
     /// Starts three mock nodes for each cell. Returns their addresses as `--node` arguments for
-    /// `bulkhead control-plane restore`.
+    /// `bulkhead control-plane recover`.
     pub async fn serve_cells(self: &Arc<Self>) -> Result<Vec<String>> {
         let mut node_arguments = Vec::new();
         for (cell_index, cell) in self.cells.iter().enumerate() {

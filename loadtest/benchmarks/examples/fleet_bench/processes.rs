@@ -100,7 +100,7 @@ impl Processes {
             machine_token_client,
         };
 
-        let mut restore_args = vec!["control-plane", "restore", "--from-cells", &config_argument];
+        let mut restore_args = vec!["control-plane", "recover", "--from-cells", &config_argument];
         restore_args.extend(node_arguments.iter().map(String::as_str));
         processes.run_cli(&restore_args).await?;
         Ok(processes)

@@ -151,7 +151,7 @@ export class Provider {
  * `on-call` gets the role `operator`. Allows the cells to fetch the keys of `providers`.
  */
 export async function configure(fleet, providers, entries, operatorClient) {
-  await appendFile(`${fleet.data}/router.console.toml`, entries);
+  await appendFile(`${fleet.data}/router.toml`, entries);
   await appendFile(`${fleet.data}/control-plane.toml`, `\n[sso]\n${operatorClient}roles = { on-call = "operator" }\n`);
   for (const name of ["control-plane-1", "router-1"]) {
     await fleet.run("node", "stop", name);

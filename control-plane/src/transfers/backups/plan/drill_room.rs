@@ -19,7 +19,7 @@ use std::collections::BTreeMap;
 /// Returns the accounts whose latest backup is known to be too large for a drill. Reads every backup record, but
 /// queries no cell. Applies only to fleets on hosts, with scheduled drills that choose their own cell.
 pub fn accounts_without_room(cx: &Context, view: &dyn StateReader) -> Result<Vec<AccountId>, StoreError> {
-    let Some(hosts) = cx.provisioner.host_provisioner().filter(|hosts| hosts.can_share_hosts()) else {
+    let Some(hosts) = cx.provisioner.host_provisioner() else {
         return Ok(Vec::new());
     };
 

@@ -204,7 +204,7 @@ async fn choose_destination(
 ) -> Result<Option<Destination>, HttpError> {
     let current_cell = account.map(|account| cx.directory.local_cell(&account.cell)).transpose()?.flatten();
     let may_only_read_back = requested_cell.is_none() && current_cell.is_some_and(|record| record.is_standalone());
-    let hosts = cx.provisioner.host_provisioner().filter(|hosts| hosts.can_share_hosts() && requested_cell.is_none());
+    let hosts = cx.provisioner.host_provisioner().filter(|_| requested_cell.is_none());
     let existing_cell = choose_cell(cx, (id, backup_point), requested_cell, regions).await?;
     match (existing_cell, hosts.zip(account)) {
         (Ok((cell, last_epoch)), _) => Ok(Some(Destination { cell, last_epoch, new_cell: None })),
