@@ -76,7 +76,7 @@ async fn majority_raises_the_format_to_the_floor_without_a_dead_member() {
 
 #[tokio::test(start_paused = true)]
 async fn node_serves_nothing_below_the_floor_and_a_minority_raises_nothing() {
-    let (group, [(leader, leader_machine), (follower, follower_machine), (old, _)]) = start_old_group().await;
+    let (group, [(leader, leader_machine), (_, follower_machine), (old, _)]) = start_old_group().await;
     leader_machine.is_upgraded.store(true, Ordering::Relaxed);
 
     let node = &group.nodes[leader];
