@@ -231,7 +231,7 @@ async fn state_of_expelled_node_includes_possibly_uncommitted_entries() {
 
 #[tokio::test(start_paused = true)]
 async fn log_outline_separates_committed_from_uncommitted_entries() {
-    let fixture = NineNodeGroup::start_and_form(3, NEWER_FORMAT).await;
+    let fixture = NineNodeGroup::start_and_form(3).await;
     let leader = fixture.leader().await;
     let id = leader.status().leader.expect("the node is the leader");
     leader.propose(put_command("k", "committed"), deadline()).await.expect("committed");
