@@ -1,6 +1,7 @@
 //! API types for long-running operations, API tokens and their roles, operator sessions, the audit log, and the status
 //! of a directory recovery.
 
+pub use bulkhead_model::api::access::Role;
 use bulkhead_model::{CellId, FleetId, Timestamp};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -50,38 +51,6 @@ pub struct OperationStep {
     pub at: Timestamp,
     #[serde(rename = "what")]
     pub description: String,
-}
-
-/// The permissions of a token. Each role includes those before it.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "kebab-case")]
-pub enum Role {
-    /// Can read but not change anything.
-    ReadOnly,
-    /// Changes accounts, keys and cells.
-    Operator,
-    /// Also creates and revokes tokens, and deletes data permanently.
-    Admin,
-}
-
-impl std::fmt::Display for Role {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str(match self {
-            Self::ReadOnly => "read-only",
-            Self::Operator => "operator",
-            Self::Admin => "admin",
-        })
-    }
-}
-
-impl std::str::FromStr for Role {
-    type Err = String;
-
-    fn from_str(text: &str) -> Result<Self, String> {
-        let roles = [Self::ReadOnly, Self::Operator, Self::Admin];
-        let role = roles.into_iter().find(|role| role.to_string() == text);
-        role.ok_or_else(|| format!("{text:?} is not a role; use read-only, operator or admin"))
-    }
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

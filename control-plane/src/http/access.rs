@@ -16,7 +16,7 @@ use axum::{
     response::{IntoResponse as _, Response},
 };
 use bulkhead_api::{CreatedSession, Role};
-use bulkhead_model::{FleetId, headers};
+use bulkhead_model::{FleetId, api::access::AccessRequirements, headers};
 use bulkhead_service::{
     access::MachineCaller,
     auth::{self, Token},
@@ -33,38 +33,6 @@ pub const WORKER_CALLER: &str = "a transfer worker";
 /// The prefix of a host's caller name. The host's name follows it.
 pub const HOST_CALLER_PREFIX: &str = "host ";
 const REMOVED_HOST_CALLER: &str = "a removed host";
-
-/// The access requirements of an API call.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct AccessRequirements {
-    pub role: Role,
-    /// Whether the fleet's processes may also make the call, with a certificate that permits it or the machine token.
-    pub allows_machine_token: bool,
-    /// Whether transfer workers may also make the call, with their token.
-    pub allows_workers: bool,
-    /// Whether the call is for hosts only.
-    pub is_hosts_only: bool,
-    /// Whether the call can change something, and so may carry an idempotency key.
-    pub mutates: bool,
-    /// Whether the call may be made with the short-lived token of an operator session. False for calls that create API
-    /// tokens or sessions, so that a session cannot renew itself.
-    pub allows_sessions: bool,
-    /// Whether authentication is left to the handler.
-    pub allows_anonymous: bool,
-}
-
-impl AccessRequirements {
-    /// Allows every operator.
-    pub const READ: Self = Self {
-        role: Role::ReadOnly,
-        allows_machine_token: false,
-        allows_workers: false,
-        is_hosts_only: false,
-        mutates: false,
-        allows_sessions: true,
-        allows_anonymous: false,
-    };
-}
 
 /// The tokens from the configuration.
 pub struct ConfiguredTokens {

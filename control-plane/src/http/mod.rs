@@ -3,7 +3,6 @@
 pub mod access;
 pub mod account_names;
 mod directory_guards;
-pub mod endpoint;
 pub mod error;
 pub mod extract;
 mod idempotency;
@@ -12,3 +11,5 @@ pub mod openapi;
 pub mod periods;
 pub mod routes;
 pub mod sessions;
+
+pub use bulkhead_model::api::typed_endpoint as endpoint;

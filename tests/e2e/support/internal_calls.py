@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from support.processes import http_request
 from support.tools import REPOSITORY
 
-TABLE = REPOSITORY / "crates/service/src/access/table.rs"
+TABLE = REPOSITORY / "crates/model/src/api/access/table.rs"
 MACHINE_CALL = {"x-bulkhead-machine": "1", "Content-Type": "application/json"}
 PATH_VALUES = {"{cell}": "c1", "{account}": "000000000001", "*": "accounts"}
 

@@ -1,6 +1,7 @@
 //! Request and response types of Bulkhead's own HTTP APIs, one file per server. All are JSON; unknown fields are
 //! rejected.
 
+pub mod access;
 pub mod audit;
 pub mod cell;
 pub mod control_plane;
@@ -11,4 +12,5 @@ pub mod endpoint;
 pub mod error;
 pub mod faults;
 pub mod import;
+pub mod typed_endpoint;
 pub mod usage;

@@ -4,8 +4,8 @@
 //! not permit can still use that token.
 
 mod identity;
-pub mod table;
 
+pub use bulkhead_model::api::access::table;
 pub use identity::{Identity, Role};
 pub use table::Listener;
 

@@ -1,9 +1,7 @@
-//! Typed definitions of API calls. The server registers a handler for each, the OpenAPI document describes them, and
-//! the CLI calls them.
+//! Typed definitions of API calls. The server registers a handler for each, and clients call them. The OpenAPI
+//! document describes those of the operator API.
 
-use super::access::AccessRequirements;
-use bulkhead_api::Role;
-use bulkhead_service::access::table::require_listed;
+use super::access::{AccessRequirements, Role, table::require_listed};
 use http::Method;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use std::{fmt::Display, marker::PhantomData};
@@ -26,6 +24,8 @@ pub struct EndpointSpec {
     pub query: &'static [(&'static str, &'static str)],
     /// The HTTP status of a successful response.
     pub status: u16,
+    /// The actions that the call writes to the audit log, each with the `bulkhead` command that the log shows for it.
+    pub audit_actions: &'static [(&'static str, &'static str)],
 }
 
 impl<Req, Resp, const PARAM_COUNT: usize> Endpoint<Req, Resp, PARAM_COUNT> {
@@ -33,7 +33,8 @@ impl<Req, Resp, const PARAM_COUNT: usize> Endpoint<Req, Resp, PARAM_COUNT> {
         assert!(count_parameters(path) == PARAM_COUNT, "the number of parameters in the path must equal PARAM_COUNT");
         let role = if mutates { Role::Operator } else { Role::ReadOnly };
         let access = AccessRequirements { role, mutates, ..AccessRequirements::READ };
-        Self { spec: EndpointSpec { method, path, summary, access, query: &[], status: 200 }, types: PhantomData }
+        let spec = EndpointSpec { method, path, summary, access, query: &[], status: 200, audit_actions: &[] };
+        Self { spec, types: PhantomData }
     }
 
     pub const fn get(path: &'static str, summary: &'static str) -> Self {
@@ -103,6 +104,12 @@ impl<Req, Resp, const PARAM_COUNT: usize> Endpoint<Req, Resp, PARAM_COUNT> {
 
     pub const fn with_status(mut self, status: u16) -> Self {
         self.spec.status = status;
+        self
+    }
+
+    /// Sets [`EndpointSpec::audit_actions`].
+    pub const fn audited_as(mut self, actions: &'static [(&'static str, &'static str)]) -> Self {
+        self.spec.audit_actions = actions;
         self
     }
 

@@ -1,7 +1,7 @@
 //! The table of internal calls, and of the identities that may make them.
 //!
 //! The control plane may make every call. A call that has no entry is refused. Routes are registered with
-//! [`listed!`](crate::listed), so a missing entry is also a compile error.
+//! `listed!`, so a missing entry is also a compile error.
 
 use Caller::{Dns, Operator, OtherNode, OwnNode, Router, Worker};
 use Listener::{ControlPlaneApi, ControlPlanePeer, DnsAdmin, NodeAdmin, NodePeer, NodeS3, RouterAdmin, WorkerAdmin};
@@ -177,7 +177,7 @@ pub const fn require_listed(path: &'static str) -> &'static str {
         }
         rules = other_rules;
     }
-    panic!("this internal call has no entry in bulkhead_service::access::table");
+    panic!("this internal call has no entry in bulkhead_model::api::access::table");
 }
 
 const fn has_path(mut call: &[u8], mut path: &[u8]) -> bool {
