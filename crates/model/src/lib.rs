@@ -21,6 +21,7 @@ pub mod names;
 pub mod network;
 pub mod probe;
 pub mod raw_space;
+pub mod record;
 pub mod rejection;
 pub mod request_stats;
 pub mod restrictions;

@@ -7,7 +7,6 @@ pub mod limits;
 pub mod machine;
 pub mod membership;
 pub mod memory;
-pub mod record;
 pub mod unreplicated;
 
 /// The tracing filter for the Raft libraries: warnings and errors only. Warnings about lost heartbeats are suppressed,
@@ -50,6 +49,7 @@ mod store;
 mod types;
 mod voters;
 
+pub use bulkhead_model::{fields_added_later, record, records};
 pub use handle::{FormGroupError, OpenError, ProposeError, RaftStatus, ReadError, Replica, ReplicaConfig};
 pub use machine::{
     ApplyOutput, Cursor, Mutation, StateColumnFamily, StateMachine, StateObserver, StateReader, StoreError,

@@ -3,7 +3,7 @@
 //! The machine never sees openraft or RocksDB. It reads through a [`StateReader`], returns
 //! [`Mutation`]s, and must give the same result on every replica: no clock, no randomness, no I/O.
 
-use crate::ReadScope;
+use crate::{ReadScope, record::FormatError};
 use bytes::Bytes;
 use std::ops::Range;
 
@@ -45,6 +45,12 @@ pub enum StoreError {
     Store(String),
     #[error("{subject} does not decode: {reason}")]
     Corrupt { subject: &'static str, reason: String },
+}
+
+impl From<FormatError> for StoreError {
+    fn from(error: FormatError) -> Self {
+        StoreError::Corrupt { subject: error.type_name(), reason: error.to_string() }
+    }
 }
 
 /// Reads one consistent state.

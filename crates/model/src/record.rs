@@ -5,7 +5,6 @@
 //! be read with the current types. A value is written in the oldest format that can express it, so that members with
 //! older builds can read it too.
 
-use crate::machine::StoreError;
 use postcard::{DecodeError, Deserializer, DeserializerError, UnexpectedEnd, de_flavors::Flavor, serialized_size};
 use serde::{Serialize, de::DeserializeOwned};
 use std::convert::Infallible;
@@ -36,19 +35,13 @@ pub enum FormatError {
 }
 
 impl FormatError {
-    fn type_name(&self) -> &'static str {
+    pub fn type_name(&self) -> &'static str {
         match self {
             Self::Empty { type_name }
             | Self::UnsupportedVersion { type_name, .. }
             | Self::MalformedBody { type_name, .. }
             | Self::TrailingBytes { type_name, .. } => type_name,
         }
-    }
-}
-
-impl From<FormatError> for StoreError {
-    fn from(error: FormatError) -> Self {
-        StoreError::Corrupt { subject: error.type_name(), reason: error.to_string() }
     }
 }
 
