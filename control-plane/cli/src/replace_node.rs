@@ -8,7 +8,7 @@ use crate::{
 };
 use bulkhead_api::{NodeReplacement, ReplaceStep};
 use bulkhead_control_plane::limits::POLL_INTERVAL;
-use bulkhead_model::{CellId, NodeId, error_text::OperationStepKind, text::format_duration};
+use bulkhead_model::{CellId, NodeId, text::format_duration};
 use bulkhead_service::env::Clock;
 use clap::Args;
 use std::time::Duration;
@@ -143,17 +143,15 @@ pub async fn replace_and_wait(
         progress.update_bar_only(&format!("Replacing node {cell_id}-{}", replacement.old), ProgressAmount::Unknown);
         if let Some(operation_id) = cell.last_operation_id {
             let operation = api.call(operations::SHOW.with_ids(&operation_id)).await?;
-            let wait_reason = operation.steps.into_iter().last().map(|step| step.description).filter(|message| {
-                matches!(
-                    OperationStepKind::from_text(message),
-                    OperationStepKind::Blocked | OperationStepKind::Verifying
-                )
-            });
+            // A message that was recorded after the current step began tells what the step is waiting for.
+            let last_step = operation.steps.into_iter().last();
+            let wait_reason =
+                last_step.filter(|step| step.at > replacement.step_entered_at).map(|step| step.description);
 
             if let Some(message) = wait_reason
                 .filter(|message| last_printed_wait_reason.replace(message.clone()).as_ref() != Some(message))
             {
-                progress.log(clock.wall_time(), &format!("The replacement {message}"));
+                progress.log(clock.wall_time(), &format!("Replacement status: {message}"));
             }
         }
 

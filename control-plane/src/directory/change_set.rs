@@ -9,6 +9,7 @@ use super::{
     command::{CommandEnvelope, CommandResult, DirectoryCommand, Rejection, recovery::ImportedRow},
     format::{self, Record},
     keys, read,
+    reason::Reason,
     record::{
         AccessKeyRecord, Account, AuditRecord, BlueprintRecord, BucketRecord, Cell, CertificateRecord, Counters,
         DirectoryMeta, EmailOwner, IdempotencyKey, IdempotentRequest, OperationRecord, RoutingChangeRecord,
@@ -25,7 +26,9 @@ use crate::limits::{
     AUDIT_ENTRIES_KEPT, IDEMPOTENCY_KEYS_KEPT, OPERATION_STEPS_MAX, OPERATIONS_KEPT, ROUTING_CHANGES_KEPT,
 };
 use bulkhead_api::{OperationKind, OperationState, OperationStep, Role};
-use bulkhead_model::{AccessKeyId, AccountId, CellId, HostName, Timestamp, api::control_plane::AccountState, routing};
+use bulkhead_model::{
+    AccessKeyId, AccountId, CellId, HostName, Timestamp, api::control_plane::AccountState, routing, tagged::Tagged,
+};
 use bulkhead_raft_store::{Mutation, StateColumnFamily, StateReader, StoreError};
 use serde::Serialize;
 use std::collections::BTreeSet;
@@ -417,7 +420,8 @@ impl<'a> ChangeSet<'a> {
         let operation_id = self.counters.last_operation_id;
         let now = self.command_time();
         let steps = vec![OperationStep { at: now, description: step.into() }];
-        let record = OperationRecord { kind, target, state, steps, started_at: now, started_by: self.caller() };
+        let started_by = self.caller();
+        let record = OperationRecord { kind, target, state, steps, started_at: now, started_by, last_step_kind: None };
         self.put(keys::OPERATIONS, keys::numbered_record(operation_id), &record);
 
         if let Some(expired) = operation_id.checked_sub(OPERATIONS_KEPT).filter(|&expired| expired > 0) {
@@ -438,16 +442,25 @@ impl<'a> ChangeSet<'a> {
         step: Option<String>,
         state: OperationState,
     ) -> Result<(), StoreError> {
-        let Some(operation_id) = operation_id else { return Ok(()) };
+        operation_id.map_or(Ok(()), |id| self.add_operation_step(id, step.map(Reason::from), state))
+    }
+
+    pub fn add_operation_step(
+        &mut self,
+        operation_id: u64,
+        step: Option<Reason>,
+        state: OperationState,
+    ) -> Result<(), StoreError> {
         let existing = read::operation(self.view, operation_id)?;
         let Some(mut record) = existing.filter(|record| record.state == OperationState::Running) else { return Ok(()) };
-        if let Some(description) =
-            step.filter(|description| record.steps.last().is_none_or(|last| last.description != *description))
+        if let Some(Reason { text: description, stored_kind }) =
+            step.filter(|step| record.steps.last().is_none_or(|last| last.description != step.text))
         {
             if record.steps.len() >= OPERATION_STEPS_MAX {
                 record.steps.remove(1);
             }
             record.steps.push(OperationStep { at: self.command_time(), description });
+            record.last_step_kind = stored_kind.map(Tagged);
         }
 
         record.state = state;

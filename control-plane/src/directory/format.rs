@@ -3,6 +3,7 @@
 
 use super::{
     command::{CommandResult, Rejection},
+    reason::Reason,
     record::{
         AccessKeyRecord, Account, AuditRecord, BlueprintRecord, BucketRecord, Cell, CertificateRecord, Counters,
         DirectoryMeta, EmailOwner, IdempotencyKey, IdempotentRequest, OperationRecord, RoutingChangeRecord,
@@ -54,7 +55,7 @@ pub const V12: u8 = 12;
 /// Added restrictions, the bucket names that stay reserved for written-off accounts, cells that share hosts, the
 /// replacement of hosts, the configuration of hosts, and the standalone cell.
 pub const V13: u8 = 13;
-/// Added the records of declarations.
+/// Added declarations, the expiry of backups, the errors of backup jobs and the kinds of reasons, all of them tagged.
 pub const V14: u8 = 14;
 /// The newest format that this build reads.
 pub const NEWEST: u8 = V14;
@@ -68,7 +69,6 @@ records! {
     V2;
     IdempotencyKey => "idempotency key",
     CertificateRecord => "certificate",
-    OperationRecord => "operation",
     AuditRecord => "audit entry",
     TokenRecord => "token",
     IdempotentRequest => "idempotent request",
@@ -112,9 +112,16 @@ impl Record for MoveRecord {
 
 impl Record for CopyRecord {
     const TYPE_NAME: &'static str = "copy of an account";
-    const NEWEST_FORMAT: u8 = V11;
+    const NEWEST_FORMAT: u8 = V14;
 
-    fields_added_later! { |_| V9; standby: V11 }
+    fields_added_later! { |copy| Reason::format_version(copy.last_error.as_ref()).max(V9); standby: V11 }
+}
+
+impl Record for OperationRecord {
+    const TYPE_NAME: &'static str = "operation";
+    const NEWEST_FORMAT: u8 = V14;
+
+    fields_added_later! { |_| V2; last_step_kind: V14 }
 }
 
 impl Record for Account {

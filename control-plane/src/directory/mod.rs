@@ -13,6 +13,7 @@ pub mod format;
 pub mod handle;
 pub mod keys;
 pub mod read;
+pub mod reason;
 pub mod record;
 pub mod rules;
 

@@ -5,6 +5,7 @@
 pub mod fuzz;
 #[cfg(test)]
 mod golden;
+pub mod legacy;
 
 #[cfg(test)]
 pub(crate) mod tests;

@@ -49,6 +49,7 @@ pub async fn accepted_response(cx: &Context, result: CommandResult) -> Result<Ac
 }
 
 fn to_api_operation(id: u64, record: OperationRecord) -> Operation {
-    let OperationRecord { kind, target, state, steps, started_at, started_by: requested_by } = record;
+    let OperationRecord { kind, target, state, steps, started_at, started_by: requested_by, last_step_kind: _ } =
+        record;
     Operation { id, kind, target, state, steps, started_at, requested_by }
 }

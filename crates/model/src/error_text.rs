@@ -1,7 +1,8 @@
 //! Translates error and status messages to codes. No other product code may branch on the wording of a message.
 //!
-//! A message must be translated if it comes from a stored record whose format has no field for a code, from an error
-//! that has no code, or from another program. Other builds also match the constants here, so they must not change.
+//! A message must be translated if it comes from an error that has no code, or from another program. Some fields of the
+//! API hold fixed identifiers as text, which are parsed here too. Other builds also match the constants here, so they
+//! must not change.
 
 use serde::{Deserialize, Serialize};
 
@@ -51,49 +52,6 @@ impl From<u8> for TransferErrorCode {
 impl From<TransferErrorCode> for u8 {
     fn from(code: TransferErrorCode) -> Self {
         code as Self
-    }
-}
-
-/// The prefix of the error recorded for an account's copy that is kept until an operator decides what to do with it.
-pub const DECISION_NEEDED_PREFIX: &str = "a decision is needed";
-/// Part of the recorded reason for keeping the copy in a deposed cell. It appears once the control plane has tried to
-/// copy every unsent write, and only permanent failures remain.
-pub const UNCOPYABLE_WRITES_TEXT: &str = "cannot be copied";
-
-/// Whether the recorded reason for keeping an account's copy asks for an operator's decision.
-pub fn needs_decision(reason: &str) -> bool {
-    reason.starts_with(DECISION_NEEDED_PREFIX)
-}
-
-/// Whether the recorded reason for keeping an account's copy reports that the remaining unsent writes cannot be copied.
-pub fn has_uncopyable_writes(reason: &str) -> bool {
-    reason.split_once("; the first is ").is_some_and(|(summary, _)| summary.ends_with(UNCOPYABLE_WRITES_TEXT))
-}
-
-/// The prefix of the text of a [`OperationStepKind::Blocked`] step.
-pub const BLOCKED_STEP_PREFIX: &str = "cannot go on";
-/// The prefix of the text of a [`OperationStepKind::Verifying`] step.
-pub const VERIFYING_STEP_PREFIX: &str = "waits for the other nodes to verify their shards";
-
-/// The kind of a step in the recorded history of a control-plane operation, such as a node replacement.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum OperationStepKind {
-    /// The step reports why the operation cannot continue.
-    Blocked,
-    /// A node replacement is waiting for the verification of shards.
-    Verifying,
-    Other,
-}
-
-impl OperationStepKind {
-    pub fn from_text(text: &str) -> Self {
-        if text.starts_with(BLOCKED_STEP_PREFIX) {
-            Self::Blocked
-        } else if text.starts_with(VERIFYING_STEP_PREFIX) {
-            Self::Verifying
-        } else {
-            Self::Other
-        }
     }
 }
 
@@ -168,26 +126,6 @@ mod tests {
             assert_eq!(TransferErrorCode::from(number), code);
         }
         assert_eq!(TransferErrorCode::from(200), Other);
-    }
-
-    #[test]
-    fn reasons_in_copy_records_are_translated() {
-        assert!(needs_decision("a decision is needed: no cell serves the account"));
-        assert!(!needs_decision("cell c1: no connection"));
-
-        assert!(has_uncopyable_writes("2 unsent writes cannot be copied; the first is bucket/key"));
-        assert!(!has_uncopyable_writes("cannot search for unsent versions"));
-    }
-
-    #[test]
-    fn operation_steps_are_translated() {
-        for (text, kind) in [
-            ("cannot go on (will retry): no disk", OperationStepKind::Blocked),
-            ("waits for the other nodes to verify their shards (see the jobs)", OperationStepKind::Verifying),
-            ("resumed", OperationStepKind::Other),
-        ] {
-            assert_eq!(OperationStepKind::from_text(text), kind, "{text}");
-        }
     }
 
     #[test]

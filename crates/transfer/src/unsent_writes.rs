@@ -12,7 +12,7 @@ use crate::{
     limits::{CALL_TIMEOUT, CONCURRENT_UNSENT_WRITE_COPIES},
     transfer,
 };
-use bulkhead_model::{AccountId, Timestamp, error_text::UNCOPYABLE_WRITES_TEXT, text};
+use bulkhead_model::{AccountId, Timestamp, text};
 use bytes::Bytes;
 use futures::{FutureExt as _, StreamExt as _, stream};
 use serde::{Deserialize, Serialize};
@@ -155,10 +155,9 @@ impl CopyFailures {
         Self { count, ..if self.is_permanent && !later_failures.is_permanent { later_failures } else { self } }
     }
 
-    /// Describes the failures to an operator, calling each write a `noun`. The operator may abandon the writes only if
-    /// the description contains [`UNCOPYABLE_WRITES_TEXT`].
+    /// Describes the failures to an operator, calling each write a `noun`.
     pub fn describe(&self, noun: &str) -> String {
-        let outcome = if self.is_permanent { UNCOPYABLE_WRITES_TEXT } else { "could not be copied yet" };
+        let outcome = if self.is_permanent { "cannot be copied" } else { "could not be copied yet" };
         format!("{} {outcome}; the first is {}", text::format_count(self.count, noun), self.first_error)
     }
 }
@@ -269,18 +268,17 @@ async fn copy_candidate(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use bulkhead_model::error_text::has_uncopyable_writes;
 
     #[test]
     fn writes_are_uncopyable_only_if_every_failure_is_permanent() {
         let permanent = || CopyFailures::for_write("data/a", &TransferFailure::Permanent("damaged".into()));
         let transient = || CopyFailures::for_write("data/cannot be copied", &TransferFailure::Transient("busy".into()));
-        assert!(has_uncopyable_writes(&permanent().combine(permanent()).describe("write")));
+        assert!(permanent().combine(permanent()).is_permanent);
 
         for failures in [permanent().combine(transient()), transient().combine(permanent())] {
             let description = failures.describe("write");
             assert_eq!(description, "2 writes could not be copied yet; the first is data/cannot be copied: busy");
-            assert!(!has_uncopyable_writes(&description));
+            assert!(!failures.is_permanent);
         }
     }
 }

@@ -2,6 +2,7 @@
 
 pub mod account_sync;
 pub mod bucket_claims;
+pub mod copy_failure;
 pub mod key_claims;
 pub mod lost_changes;
 pub mod object_locks;

@@ -22,7 +22,6 @@ use bulkhead_hosting::process::{ProcessManager, StopMode};
 use bulkhead_model::{
     Blueprint, CellId, NodeId,
     api::cell::{CellUsage, NodeStatus, StoredAccount},
-    error_text::BLOCKED_STEP_PREFIX,
 };
 use bulkhead_service::http::{self, ListenerOptions};
 use std::{
@@ -307,7 +306,7 @@ async fn blocked_stamping_is_reported_in_operation_until_it_resumes() {
     }
 
     let last_step = operation_steps(&fixture).pop().expect("the operation has steps");
-    assert!(last_step.starts_with(BLOCKED_STEP_PREFIX) && last_step.contains("cells/c2"), "{last_step}");
+    assert!(last_step.starts_with("cannot go on") && last_step.contains("cells/c2"), "{last_step}");
     fs::remove_file(blocking_file).expect("the test owns the file");
     run_once(&mut controller).await.expect("readable");
     assert!(operation_steps(&fixture).iter().any(|step| step == "resumed"), "{:?}", operation_steps(&fixture));

@@ -5,6 +5,7 @@ use crate::directory::{
     change_set::{ApplyResult, ChangeSet},
     command::{CommandResult, Rejection},
     read,
+    reason::Reason,
 };
 use bulkhead_api::{OperationKind, OperationState};
 
@@ -18,12 +19,12 @@ pub fn start(changes: &mut ChangeSet<'_>, kind: OperationKind, target: String) -
 pub fn record_step(
     changes: &mut ChangeSet<'_>,
     operation: u64,
-    step: Option<String>,
+    step: Option<Reason>,
     state: OperationState,
 ) -> ApplyResult {
     if read::operation(changes.view, operation)?.is_none() {
         return Err(Rejection::NoSuchOperation(operation).into());
     }
-    changes.update_operation(Some(operation), step, state)?;
+    changes.add_operation_step(operation, step, state)?;
     Ok(CommandResult::Ok)
 }

@@ -2,7 +2,7 @@
 //! directory format 12. Their encodings must not change.
 
 use super::{DirectoryCommand, hold::HoldCommand, variant_name};
-use crate::directory::format::V12;
+use crate::directory::{format::V12, reason::Reason};
 use bulkhead_model::{AccountId, CellId, NodeId, tombstone::Tombstone};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
@@ -49,7 +49,8 @@ impl DirectoryCommand for DisasterRecoveryCommand {
     const TAG: Option<u32> = Some(64);
 
     fn min_format_version(&self) -> u8 {
-        V12
+        let Self::Hold(HoldCommand::RecordCopy { copy, .. }) = self else { return V12 };
+        Reason::format_version(copy.last_error.as_ref()).max(V12)
     }
 
     fn name(&self) -> String {

@@ -8,7 +8,9 @@
 pub use disaster::DisasterRecoveryCommand;
 
 use super::format::{V1, V2, V3, V4, V5, V6, V7, V8, V12};
+use super::reason::Reason;
 use super::record::{CertificateSummary, StoredResponse};
+use crate::machine::legacy;
 use bulkhead_api::{CellNode, CellState, OperationKind, OperationState, ReplaceStep, Role, SettingTarget};
 use bulkhead_model::{
     AccessKeyId, AccountId, AccountLimits, CellId, ClaimId, NodeId, Timestamp,
@@ -222,7 +224,8 @@ pub enum Command {
     #[serde(rename = "NoteOperation")]
     RecordOperationProgress {
         operation: u64,
-        step: Option<String>,
+        #[serde(with = "legacy::reasons")]
+        step: Option<Reason>,
         state: OperationState,
     },
     CreateToken {
@@ -470,11 +473,11 @@ impl DirectoryCommand for Command {
             | Self::SetKeyDisabled { .. }
             | Self::ConfirmSettingsApplied { .. }
             | Self::BeginOperation { .. }
-            | Self::RecordOperationProgress { .. }
             | Self::CreateToken { .. }
             | Self::RevokeToken { .. }
             | Self::BeginIdempotentRequest { .. }
             | Self::FinishIdempotentRequest { .. } => V2,
+            Self::RecordOperationProgress { step, .. } => Reason::format_version(step.as_ref()).max(V2),
             Self::SetSetting(_)
             | Self::AdvanceSettingRollout { .. }
             | Self::FinishSettingRollout { .. }

@@ -3,7 +3,10 @@
 //! They are written through [`super::format`]. Fields and variants may only be added together with a new format
 //! version.
 
-use super::rules::load::{self, CapacityUsage, SOFT_LIMITS};
+use super::{
+    reason::{Reason, ReasonKind},
+    rules::load::{self, CapacityUsage, SOFT_LIMITS},
+};
 use bulkhead_api::{
     CellNode, CellState, ClosedBy, NodeReplacement, OperationKind, OperationState, OperationStep, PlacementDecision,
     Role,
@@ -12,6 +15,7 @@ use bulkhead_model::{
     AccessKeyId, AccountId, AccountLimits, CellId, ClaimId, Epoch, NodeId, Timestamp,
     api::control_plane::{AccountState, Quota, ResourceAmounts},
     routing::RoutingChange,
+    tagged::Tagged,
 };
 use serde::{Deserialize, Serialize};
 
@@ -386,6 +390,17 @@ pub struct OperationRecord {
     pub started_at: Timestamp,
     #[serde(rename = "by")]
     pub started_by: String,
+    /// The [`Reason::stored_kind`] of the last step.
+    pub last_step_kind: Option<Tagged<ReasonKind>>,
+}
+
+impl OperationRecord {
+    /// Whether the last step reports that the operation cannot continue.
+    pub fn is_blocked(&self) -> bool {
+        let stored_kind = self.last_step_kind.map(|Tagged(kind)| kind);
+        let last_step = self.steps.last().map(|step| Reason { text: step.description.clone(), stored_kind });
+        last_step.is_some_and(|step| step.kind() == ReasonKind::Blocked)
+    }
 }
 
 /// One audited change, with the record before and after as JSON. The JSON is only for display, because control plane

@@ -1,8 +1,12 @@
 //! Records of account moves between cells, of the copies that moves leave behind, and of cells that are being drained.
 
-use crate::limits::{backups::EPOCHS_SKIPPED_ON_RESTORE, standbys::EPOCHS_SKIPPED_ON_HOLD};
+use crate::{
+    directory::reason::{Reason, ReasonKind},
+    limits::{backups::EPOCHS_SKIPPED_ON_RESTORE, standbys::EPOCHS_SKIPPED_ON_HOLD},
+    machine::legacy,
+};
 use bulkhead_api::SyncPoint;
-use bulkhead_model::{CellId, Epoch, Timestamp, api::control_plane::ResourceAmounts, error_text};
+use bulkhead_model::{CellId, Epoch, Timestamp, api::control_plane::ResourceAmounts};
 use bulkhead_transfer::Move;
 use serde::{Deserialize, Serialize};
 
@@ -49,8 +53,8 @@ pub struct CopyRecord {
     pub expires_at: Timestamp,
     pub state: CopyState,
     /// The error that prevents the copy from being kept up to date or from being deleted.
-    #[serde(rename = "trouble")]
-    pub last_error: Option<String>,
+    #[serde(rename = "trouble", with = "legacy::reasons")]
+    pub last_error: Option<Reason>,
     /// Set if the copy is a standby, which is kept up to date permanently. `expires_at` is then ignored.
     pub standby: Option<Standby>,
 }
@@ -107,7 +111,15 @@ impl CopyRecord {
     }
 
     pub fn needs_operator_decision(&self) -> bool {
-        self.last_error.as_deref().is_some_and(error_text::needs_decision)
+        self.error_kind() == Some(ReasonKind::DecisionNeeded)
+    }
+
+    pub fn error_kind(&self) -> Option<ReasonKind> {
+        self.last_error.as_ref().map(Reason::kind)
+    }
+
+    pub fn error_text(&self) -> Option<String> {
+        self.last_error.as_ref().map(|error| error.text.clone())
     }
 
     /// Returns the phase if the copy is a standby and is not in state [`CopyState::Unwanted`].

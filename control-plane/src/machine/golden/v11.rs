@@ -93,7 +93,7 @@ fn add_standbys(lines: &mut GoldenLines, account: AccountId) {
             expected: (epoch, StandbyPhase::Copying),
             to: StandbyPhase::Following,
             sync_point,
-            last_error: text("t"),
+            last_error: Some("t".into()),
         },
         StandbyCommand::FailOver { account, to: sample_cell_id() },
         StandbyCommand::RecordFailoverPosition { account, from: sample_cell_id(), epoch, position: vec![1] },

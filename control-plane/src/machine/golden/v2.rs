@@ -4,6 +4,7 @@
 use super::{GoldenLines, sample_account_id, sample_cell_id, sample_key_id, sample_limits, sample_node};
 use crate::directory::{
     command::{CandidateCell, Command, CommandOutcome, CommandResult, PlaceAccount, Rejection},
+    reason::Reason,
     record::{
         AccessKeyRecord, Account, AuditRecord, Cell, CertificateRecord, CertificateStatus, CertificateSummary,
         Counters, IdempotencyKey, IdempotentRequest, KeyState, OperationRecord, StoredResponse, TokenRecord,
@@ -72,7 +73,7 @@ fn commands() -> Vec<(&'static str, Command)> {
         Command::CertifyCell { cell: cell.clone(), certificate_summary: certificate_summary(), document: "d".into() };
     let record_step = Command::RecordOperationProgress {
         operation: 7,
-        step: Some(name()),
+        step: Some(Reason::from(name())),
         state: OperationState::Failed { reason: name() },
     };
 
@@ -213,7 +214,15 @@ fn add_records(lines: &mut GoldenLines) {
         let started_by = "ci".into();
         lines.add(
             name,
-            &OperationRecord { kind, target, state, steps: vec![step.clone()], started_at: created, started_by },
+            &OperationRecord {
+                kind,
+                target,
+                state,
+                steps: vec![step.clone()],
+                started_at: created,
+                started_by,
+                last_step_kind: None,
+            },
         );
     }
 

@@ -41,7 +41,7 @@ pub fn standby_problem(
     now: Timestamp,
 ) -> Option<DetectedProblem> {
     let last_synced_at = copy.standby?.sync_point.map(|sync_point| sync_point.at);
-    let (description, remediation) = match (copy.standby_phase()?, &copy.last_error) {
+    let (description, remediation) = match (copy.standby_phase()?, copy.error_text()) {
         (StandbyPhase::Deposed, Some(error)) => (
             format!("unsent writes have not been collected from this cell since the failover: {error}"),
             "start that cell, or write it off and add another standby; see `bulkhead account unsent`",

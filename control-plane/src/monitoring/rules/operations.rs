@@ -11,7 +11,7 @@ use crate::{
     limits::{BAKE_SECONDS_MAX, OPERATION_STUCK_AFTER, STALL_REPORT_AFTER, rollouts::ROLLBACK_REPORT_DURATION},
 };
 use bulkhead_api::{OperationKind, OperationState, health::ProblemKind};
-use bulkhead_model::{AccountId, CellId, Timestamp, error_text::OperationStepKind, text};
+use bulkhead_model::{AccountId, CellId, Timestamp, text};
 use bulkhead_transfer::{Move, MoveStep};
 use std::time::Duration;
 
@@ -22,7 +22,7 @@ pub fn operation_problem(id: u64, operation: &OperationRecord, now: Timestamp) -
     // The observation period (bake) after a rollout's wave can last up to a day.
     let bake_seconds = if operation.kind == OperationKind::RollOut { BAKE_SECONDS_MAX } else { 0 };
     let timeout = OPERATION_STUCK_AFTER + Duration::from_secs(bake_seconds);
-    let is_blocked = OperationStepKind::from_text(last_step) == OperationStepKind::Blocked;
+    let is_blocked = operation.is_blocked();
     let is_stalled = last_step_at.plus(timeout) < now;
 
     (operation.state == OperationState::Running && (is_blocked || is_stalled)).then(|| {
@@ -108,17 +108,11 @@ pub fn leftover_copy_problem(
     record: &CopyRecord,
     now: Timestamp,
 ) -> Option<DetectedProblem> {
-    let last_error = record.last_error.as_ref().filter(|_| record.standby_phase().is_none())?;
+    let last_error = record.error_text().filter(|_| record.standby_phase().is_none())?;
     let subject = format!("copy of account {account} in {cell}");
     if record.needs_operator_decision() {
         let impact = "the account may lack writes that this copy has";
-        return Some(warning(
-            ProblemKind::OperationStuck,
-            &subject,
-            last_error.clone(),
-            impact,
-            "bulkhead account moves",
-        ));
+        return Some(warning(ProblemKind::OperationStuck, &subject, last_error, impact, "bulkhead account moves"));
     }
 
     let is_overdue = record.expires_at.plus(OPERATION_STUCK_AFTER) < now;
@@ -148,6 +142,7 @@ mod tests {
             steps: vec![OperationStep { at, description: "forming".into() }],
             started_at: Timestamp(0),
             started_by: String::new(),
+            last_step_kind: None,
         };
 
         assert_eq!(operation_problem(7, &operation(NOW), NOW), None);

@@ -1,6 +1,9 @@
 //! Directory commands for moves and drains. Their encoding is persisted in the Raft log, and must not change.
 
-use crate::directory::{command::DirectoryCommand, format::V9, record::moves::CopyState};
+use crate::{
+    directory::{command::DirectoryCommand, format::V9, reason::Reason, record::moves::CopyState},
+    machine::legacy,
+};
 use bulkhead_model::{AccountId, CellId, Epoch, api::control_plane::ResourceAmounts};
 use bulkhead_transfer::MoveEvent;
 use serde::{Deserialize, Serialize};
@@ -54,8 +57,8 @@ pub enum MoveCommand {
         #[serde(rename = "began")]
         copy_epoch: Epoch,
         state: CopyState,
-        #[serde(rename = "trouble")]
-        last_error: Option<String>,
+        #[serde(rename = "trouble", with = "legacy::reasons")]
+        last_error: Option<Reason>,
     },
     /// Deletes the record of the copy that started at `copy_epoch`, after its cell has deleted the data.
     #[serde(rename = "ForgetCopy")]
@@ -75,6 +78,7 @@ impl DirectoryCommand for MoveCommand {
     const TAG: Option<u32> = Some(59);
 
     fn min_format_version(&self) -> u8 {
-        V9
+        let Self::RecordCopyState { last_error, .. } = self else { return V9 };
+        Reason::format_version(last_error.as_ref()).max(V9)
     }
 }

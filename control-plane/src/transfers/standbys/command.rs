@@ -1,9 +1,13 @@
 //! Directory commands for standbys and failovers. Their encoding is persisted in the Raft log, and must not change.
 
-use crate::directory::{
-    command::DirectoryCommand,
-    format::{V11, V12, V13},
-    record::{disaster_recovery::UnsentWritesState, moves::StandbyPhase},
+use crate::{
+    directory::{
+        command::DirectoryCommand,
+        format::{V11, V12, V13},
+        reason::Reason,
+        record::{disaster_recovery::UnsentWritesState, moves::StandbyPhase},
+    },
+    machine::legacy,
 };
 use bulkhead_api::SyncPoint;
 use bulkhead_model::{
@@ -44,8 +48,8 @@ pub enum StandbyCommand {
         to: StandbyPhase,
         #[serde(rename = "in_sync")]
         sync_point: Option<SyncPoint>,
-        #[serde(rename = "trouble")]
-        last_error: Option<String>,
+        #[serde(rename = "trouble", with = "legacy::reasons")]
+        last_error: Option<Reason>,
     },
     /// Makes the standby in cell `to` serve the account, without involving the account's current cell. Idempotent.
     FailOver {
@@ -146,6 +150,8 @@ impl DirectoryCommand for StandbyCommand {
             Self::FailOverToCopy { .. } | Self::AddStandbyWithoutFleetLimit { .. } | Self::RecordSyncPoints { .. }
         ) {
             V12
+        } else if let Self::RecordStandbyState { last_error, .. } = self {
+            Reason::format_version(last_error.as_ref()).max(V11)
         } else {
             V11
         }

@@ -416,7 +416,7 @@ impl Planner<'_> {
                 .as_ref()
                 .filter(|source| recorded_account.is_some_and(|(account, _)| account.cell != **source));
 
-            let error = other_source.map(|source| format!("the standby has been following cell {source}"));
+            let error = other_source.map(|source| format!("the standby has been following cell {source}").into());
             let phase = if reported_copy.is_complete { StandbyPhase::Following } else { StandbyPhase::Copying };
             CopyRecord { last_error: error, ..CopyRecord::for_standby(copy_start_epoch, phase, None) }
         } else {

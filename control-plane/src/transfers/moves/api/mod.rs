@@ -205,7 +205,7 @@ fn describe_copy(account_id: AccountId, cell: CellId, copy: CopyRecord) -> KeptC
         cell,
         kept_until,
         receives_changes: copy.state == CopyState::Following,
-        reason: copy.last_error,
+        reason: copy.error_text(),
     }
 }
 

@@ -5,13 +5,13 @@
 //! operator.
 
 use crate::{
-    accounts::plan::lost_changes,
+    accounts::plan::{copy_failure::CopyFailure, lost_changes},
     cell_client::CellError,
     context::Context,
     directory::{DirectoryError, read},
     transfers::moves::plan::move_throttle,
 };
-use bulkhead_model::{AccountId, CellId, error_text::DECISION_NEEDED_PREFIX};
+use bulkhead_model::{AccountId, CellId};
 use bulkhead_raft_store::{StateReader, StoreError};
 use bulkhead_transfer::{
     AccountPresence, CellClient,
@@ -45,20 +45,20 @@ fn locate_account(view: &dyn StateReader, account: AccountId) -> Result<AccountL
 }
 
 /// Returns the error that explains why a copy is not deleted while no cell serves its account.
-pub fn last_copy_error(account: AccountId, cell: &CellId) -> TransferFailure {
-    TransferFailure::Transient(format!(
-        "{DECISION_NEEDED_PREFIX}: no cell serves the account and it was not deleted, so this copy stays. To serve the \
-         account from it, run `bulkhead account failover {account} --to {cell}`. To delete it, run `bulkhead account \
-         moves release {account} --force`"
+pub fn last_copy_error(account: AccountId, cell: &CellId) -> CopyFailure {
+    CopyFailure::DecisionNeeded(format!(
+        "no cell serves the account and it was not deleted, so this copy stays. To serve the account from it, run \
+         `bulkhead account failover {account} --to {cell}`. To delete it, run `bulkhead account moves release \
+         {account} --force`"
     ))
 }
 
 /// Returns the error that explains why a copy of a purged account is not deleted while its objects may still be under
 /// Object Lock.
-pub fn locked_copy_error(CellClient { account, cell, .. }: &CellClient) -> TransferFailure {
-    TransferFailure::Transient(format!(
-        "{DECISION_NEEDED_PREFIX}: no cell serves the account because it was purged, but its data stays until the \
-         object locks expire; to serve the account again, run `bulkhead account failover {account} --to {cell} --force`"
+pub fn locked_copy_error(CellClient { account, cell, .. }: &CellClient) -> CopyFailure {
+    CopyFailure::DecisionNeeded(format!(
+        "no cell serves the account because it was purged, but its data stays until the object locks expire; to serve \
+         the account again, run `bulkhead account failover {account} --to {cell} --force`"
     ))
 }
 
@@ -67,11 +67,11 @@ pub fn locked_copy_error(CellClient { account, cell, .. }: &CellClient) -> Trans
 pub fn predates_account_loss_error(
     CellClient { account, cell, .. }: &CellClient,
     current_cell: &CellId,
-) -> TransferFailure {
-    TransferFailure::Transient(format!(
-        "{DECISION_NEEDED_PREFIX}: this standby may have data that was lost when the account was written off and \
-         restored. To use that data, stop cell {current_cell} and run `bulkhead account failover {account} --to {cell} \
-         --force`. Otherwise, run `bulkhead account standby remove {account} {cell}` and add the standby again"
+) -> CopyFailure {
+    CopyFailure::DecisionNeeded(format!(
+        "this standby may have data that was lost when the account was written off and restored. To use that data, \
+         stop cell {current_cell} and run `bulkhead account failover {account} --to {cell} --force`. Otherwise, run \
+         `bulkhead account standby remove {account} {cell}` and add the standby again"
     ))
 }
 
@@ -93,12 +93,12 @@ impl<'a> DeletionSafetyCheck<'a> {
     pub async fn advance(
         &mut self,
         copy_client: &CellClient,
-    ) -> Result<Result<Option<DiscardProof>, TransferFailure>, CellError> {
+    ) -> Result<Result<Option<DiscardProof>, CopyFailure>, CellError> {
         let cx = self.cx;
         let account = copy_client.account;
         let presence = match copy_client.status().await {
             Ok(status) => status.presence,
-            Err(failure) => return Ok(Err(failure)),
+            Err(failure) => return Ok(Err(failure.into())),
         };
 
         let location =
@@ -111,7 +111,7 @@ impl<'a> DeletionSafetyCheck<'a> {
                 let reason = format!(
                     "a failover to this copy has not finished; run `bulkhead account failover {account}` again"
                 );
-                return Ok(Err(TransferFailure::Transient(reason)));
+                return Ok(Err(TransferFailure::Transient(reason).into()));
             }
             // The cell has no copy, so nothing will be deleted, and it does not matter which proof is returned.
             (AccountPresence::Absent { .. } | AccountPresence::Serving { .. } | AccountPresence::Fenced { .. }, _) => {
@@ -119,11 +119,11 @@ impl<'a> DeletionSafetyCheck<'a> {
             }
             (AccountPresence::Copy { .. }, AccountLocation::OnHold) => {
                 let reason = "deletions are paused until the directory recovery has reached every cell";
-                return Ok(Err(TransferFailure::Transient(reason.into())));
+                return Ok(Err(TransferFailure::Transient(reason.into()).into()));
             }
             (AccountPresence::Copy { .. }, AccountLocation::Purged(proof)) => {
                 let is_locked = Box::pin(lost_changes::may_hold_lost_locked_versions(cx, copy_client)).await;
-                return Ok(is_locked.and_then(|is_locked| {
+                return Ok(is_locked.map_err(CopyFailure::from).and_then(|is_locked| {
                     if is_locked { Err(locked_copy_error(copy_client)) } else { Ok(Some(proof)) }
                 }));
             }
@@ -139,6 +139,6 @@ impl<'a> DeletionSafetyCheck<'a> {
         }
 
         let _permit = self.verification_permits.acquire().await.expect("the semaphore is never closed");
-        Ok(self.verification.advance(&serving_client, copy_client, &move_throttle(cx)).await)
+        Ok(self.verification.advance(&serving_client, copy_client, &move_throttle(cx)).await.map_err(CopyFailure::from))
     }
 }

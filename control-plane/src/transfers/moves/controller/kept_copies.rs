@@ -4,7 +4,7 @@
 
 use super::{discard_proofs::DeletionSafetyCheck, jobs};
 use crate::{
-    accounts::plan::lost_changes,
+    accounts::plan::{copy_failure::CopyFailure, lost_changes},
     cell_client::CellError,
     context::{Context, task_pool::FailureStreak},
     directory::{
@@ -18,10 +18,7 @@ use crate::{
         plan::{propose, residency},
     },
 };
-use bulkhead_model::{
-    AccountId, CellId, Epoch,
-    error_text::{self, DECISION_NEEDED_PREFIX},
-};
+use bulkhead_model::{AccountId, CellId, Epoch};
 use bulkhead_transfer::{
     CellClient,
     call::{self, Call, TransferFailure},
@@ -141,19 +138,19 @@ pub(super) async fn maintain_copy(
             // A permanent failure marks the copy as stale, but only if the directory still says that it should be kept
             // up to date. Such a failure is also reported briefly, and harmlessly, when the account starts another
             // move.
-            Err(TransferFailure::Permanent(reason))
+            Err(failure @ CopyFailure::Transfer(TransferFailure::Permanent(_)))
                 if observed.action == CopyAction::KeepUpToDate
                     && observe_copy(cx, account, cell)?
                         .is_some_and(|latest| latest.action == CopyAction::KeepUpToDate) =>
             {
-                record_state(CopyState::Stale, Some(reason)).await?;
+                record_state(CopyState::Stale, Some(failure.to_reason(&cx.directory))).await?;
             }
             Err(failure) => {
                 let should_report =
-                    failure_streak.record_failure(&cx.env.clock) || error_text::needs_decision(&failure.to_string());
-                if should_report && observed.record.last_error != Some(failure.to_string()) {
+                    failure_streak.record_failure(&cx.env.clock) || matches!(failure, CopyFailure::DecisionNeeded(_));
+                if should_report && observed.record.error_text() != Some(failure.to_string()) {
                     tracing::warn!(%account, %cell, %failure, "could not update or delete a kept copy");
-                    record_state(observed.record.state, Some(failure.to_string())).await?;
+                    record_state(observed.record.state, Some(failure.to_reason(&cx.directory))).await?;
                 }
                 tokio::time::sleep(COPY_RETRY_PAUSE).await;
             }
@@ -173,7 +170,7 @@ struct CopyMaintainer<'a> {
 }
 
 impl CopyMaintainer<'_> {
-    async fn step(&mut self, observed: &ObservedCopy) -> Result<Result<(), TransferFailure>, CellError> {
+    async fn step(&mut self, observed: &ObservedCopy) -> Result<Result<(), CopyFailure>, CellError> {
         let cx = self.cx;
         let account = self.account;
         let copy_epoch = observed.record.start_epoch;
@@ -196,7 +193,9 @@ impl CopyMaintainer<'_> {
         };
 
         match (&observed.action, &serving_client, &copy_client) {
-            (CopyAction::KeepUpToDate, ..) if start_result.is_err() => return Ok(start_result),
+            (CopyAction::KeepUpToDate, ..) if start_result.is_err() => {
+                return Ok(start_result.map_err(CopyFailure::from));
+            }
             (CopyAction::DiscardIfSafe, _, Some(copy_client)) => {
                 let update_future = async {
                     let mut outcome = start_result;
@@ -226,9 +225,9 @@ impl CopyMaintainer<'_> {
                 return self.discard(observed, serving_client.as_ref(), None).await;
             }
             (CopyAction::AwaitOperatorRelease, ..) => {
-                return Ok(Err(TransferFailure::Transient(format!(
-                    "{DECISION_NEEDED_PREFIX}: this copy may have data that was lost when the account was written off \
-                     and restored; to delete the copy, run `bulkhead account moves release {account}`"
+                return Ok(Err(CopyFailure::DecisionNeeded(format!(
+                    "this copy may have data that was lost when the account was written off and restored; to delete \
+                     the copy, run `bulkhead account moves release {account}`"
                 ))));
             }
             (CopyAction::CheckForLostChanges, Some(serving_client), Some(copy_client)) => {
@@ -237,7 +236,7 @@ impl CopyMaintainer<'_> {
             (CopyAction::KeepUpToDate | CopyAction::CheckForLostChanges | CopyAction::Nothing, ..) => tokio::select! {
                 biased;
                 changed = wait_for_change(cx, account, self.cell, observed) => changed?,
-                outcome = next_report(&mut self.job) => return Ok(outcome),
+                outcome = next_report(&mut self.job) => return Ok(outcome.map_err(CopyFailure::from)),
             },
         }
 
@@ -277,7 +276,7 @@ impl CopyMaintainer<'_> {
         observed: &ObservedCopy,
         serving_client: Option<&CellClient>,
         copy: Option<(&CellClient, DiscardProof)>,
-    ) -> Result<Result<(), TransferFailure>, CellError> {
+    ) -> Result<Result<(), CopyFailure>, CellError> {
         let account = self.account;
         let cell = self.cell.clone();
         let copy_epoch = observed.record.start_epoch;
@@ -311,7 +310,7 @@ impl CopyMaintainer<'_> {
         };
 
         if let Err(failure) = deletion.await {
-            return Ok(Err(failure));
+            return Ok(Err(failure.into()));
         }
 
         tracing::info!(%account, %cell, "a copy of an account was deleted");
@@ -326,7 +325,7 @@ async fn check_for_lost_changes(
     observed: &ObservedCopy,
     serving_client: &CellClient,
     copy_client: &CellClient,
-) -> Result<Result<(), TransferFailure>, CellError> {
+) -> Result<Result<(), CopyFailure>, CellError> {
     let CopyRecord { start_epoch: copy_epoch, state, .. } = observed.record;
     let result = lost_changes::check_safe_to_discard(cx, copy_client, serving_client).await;
 

@@ -60,7 +60,7 @@ fn copy_blocker(account: AccountId, cell: &CellId, copy: &CopyRecord, standby_co
             return Some(DrainBlocker { description, needs_operator: false });
         }
         Some(_) | None => {
-            format!("the copy of account {account} in cell {cell} remains: {}", copy.last_error.as_ref()?)
+            format!("the copy of account {account} in cell {cell} remains: {}", copy.error_text()?)
         }
     };
 
@@ -71,8 +71,11 @@ fn copy_blocker(account: AccountId, cell: &CellId, copy: &CopyRecord, standby_co
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::machine::tests::{account_id, cell_id};
-    use bulkhead_model::{Epoch, error_text::DECISION_NEEDED_PREFIX};
+    use crate::{
+        directory::reason::{Reason, ReasonKind},
+        machine::tests::{account_id, cell_id},
+    };
+    use bulkhead_model::Epoch;
 
     fn needs_operator(copy: &CopyRecord, standby_count: usize) -> Option<bool> {
         copy_blocker(account_id(1), &cell_id("c1"), copy, standby_count).map(|blocker| blocker.needs_operator)
@@ -85,20 +88,20 @@ mod tests {
         assert_eq!(needs_operator(&standby, STANDBYS_PER_ACCOUNT_MAX), Some(true));
         assert_eq!(needs_operator(&CopyRecord::for_standby(Epoch(1), StandbyPhase::Deposed, None), 1), Some(true));
 
-        let undecided = CopyRecord { last_error: Some(DECISION_NEEDED_PREFIX.into()), ..standby };
+        let undecided = CopyRecord { last_error: Some(Reason::new(ReasonKind::DecisionNeeded, "")), ..standby };
         assert_eq!(needs_operator(&undecided, 1), Some(true));
     }
 
     #[test]
     fn kept_copy_blocks_only_after_an_error() {
-        let kept_copy = |last_error: Option<&str>| CopyRecord {
+        let kept_copy = |error_kind: Option<ReasonKind>| CopyRecord {
             standby: None,
-            last_error: last_error.map(str::to_owned),
+            last_error: error_kind.map(|kind| Reason::new(kind, "")),
             ..CopyRecord::for_standby(Epoch(1), StandbyPhase::Following, None)
         };
 
         assert_eq!(needs_operator(&kept_copy(None), 0), None);
-        assert_eq!(needs_operator(&kept_copy(Some("timed out")), 0), Some(false));
-        assert_eq!(needs_operator(&kept_copy(Some(DECISION_NEEDED_PREFIX)), 0), Some(true));
+        assert_eq!(needs_operator(&kept_copy(Some(ReasonKind::Other)), 0), Some(false));
+        assert_eq!(needs_operator(&kept_copy(Some(ReasonKind::DecisionNeeded)), 0), Some(true));
     }
 }

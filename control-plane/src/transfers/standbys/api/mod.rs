@@ -278,7 +278,7 @@ async fn describe_standbys(
         let shared_cells = current_cell.as_ref().map(|cell| target::cells_sharing_hosts(cx, cell)).transpose()?;
         let shares_hosts = shared_cells.is_some_and(|cells| cells.contains(&cell));
         let sync_point = copy.standby.and_then(|standby| standby.sync_point);
-        let reason = copy.last_error;
+        let reason = copy.error_text();
         standbys.push(Standby {
             account_id,
             serving_cell: current_cell,

@@ -9,7 +9,11 @@ use crate::{
     context::Context,
     directory::{
         read,
-        record::{expelled::ExpelledWriteRecovery, moves::StandbyPhase},
+        reason::ReasonKind,
+        record::{
+            expelled::ExpelledWriteRecovery,
+            moves::{CopyRecord, StandbyPhase},
+        },
     },
     http::{
         error::{ApiResult, HttpError},
@@ -24,7 +28,7 @@ use bulkhead_api::{
     AbandonedVersions, CellWithUnsentVersions, ListUnsentRequest, MergeUnsentRequest, ReadUnsentRequest, UnsentBytes,
     UnsentMergeResult, UnsentVersions,
 };
-use bulkhead_model::{AccountId, api::cell::NodeStatus, error_text, restrictions::Restriction};
+use bulkhead_model::{AccountId, CellId, api::cell::NodeStatus, restrictions::Restriction};
 use bulkhead_raft_store::{StateReader, StoreError};
 use bulkhead_transfer::{
     AccountPresence, PresenceCommand,
@@ -32,14 +36,9 @@ use bulkhead_transfer::{
     unsent_writes,
 };
 
-fn deposed_cells_to_copy_from(
-    view: &dyn StateReader,
-    account: AccountId,
-) -> Result<Vec<CellWithUnsentVersions>, StoreError> {
-    let deposed_copies = read::moves::account_copies(view, account)?
-        .into_iter()
-        .filter(|(_, copy)| copy.standby_phase() == Some(StandbyPhase::Deposed));
-    Ok(deposed_copies.map(|(cell, copy)| CellWithUnsentVersions { cell, reason: copy.last_error }).collect())
+fn deposed_copies(view: &dyn StateReader, account: AccountId) -> Result<Vec<(CellId, CopyRecord)>, StoreError> {
+    let copies = read::moves::account_copies(view, account)?.into_iter();
+    Ok(copies.filter(|(_, copy)| copy.standby_phase() == Some(StandbyPhase::Deposed)).collect())
 }
 
 /// Returns an entry for each node that was expelled by a cell recovery, has come back, and may still have writes of the
@@ -83,7 +82,9 @@ pub async fn list(
 ) -> ApiResult<UnsentVersions> {
     // Find the cells that may still have unsent writes before listing the versions that have already been copied. In
     // this order, the list includes the unsent versions of every cell that is not in `awaited_cells`.
-    let mut awaited_cells = deposed_cells_to_copy_from(&cx.directory.linearizable_view().await?, account)?;
+    let copies = deposed_copies(&cx.directory.linearizable_view().await?, account)?;
+    let mut awaited_cells: Vec<_> =
+        copies.into_iter().map(|(cell, copy)| CellWithUnsentVersions { cell, reason: copy.error_text() }).collect();
     awaited_cells.extend(expelled_nodes_to_copy_from(&cx, &cx.directory.local_view(), account)?);
 
     let (versions, has_more) = list_saved_versions_page(&cx, account, after).await?;
@@ -135,13 +136,12 @@ pub async fn abandon(State(cx): State<Context>, PathId(account): PathId<AccountI
     let serving_client = client_for_current_cell(&cx, account).await?;
     let account = serving_client.account;
     let mut versions = Vec::new();
-    let deposed_cells = deposed_cells_to_copy_from(&cx.directory.linearizable_view().await?, account)?;
+    let copies = deposed_copies(&cx.directory.linearizable_view().await?, account)?;
 
     // Writes can be abandoned only in a cell that has reported that they can never be copied. After any other error,
     // some versions can still be copied.
-    let has_uncopyable_writes =
-        |entry: &CellWithUnsentVersions| entry.reason.as_deref().is_some_and(error_text::has_uncopyable_writes);
-    let Some(CellWithUnsentVersions { cell, .. }) = deposed_cells.into_iter().find(has_uncopyable_writes) else {
+    let Some((cell, _)) = copies.into_iter().find(|(_, copy)| copy.error_kind() == Some(ReasonKind::UncopyableWrites))
+    else {
         return Err(HttpError::conflict(format!(
             "nothing to abandon: no cell has reported that the remaining unsent writes of account {account} can never \
              be copied; see `bulkhead account unsent {account}`"

@@ -4,8 +4,8 @@
 #![expect(clippy::disallowed_methods, reason = "the `json!` macro calls `unwrap`")]
 
 use super::{
-    DeletionSafetyCheck, PendingSyncPoints, StandbyCommand, StandbyMaintainer, StandbyPhase, deposed_cells, failovers,
-    observe_standby, read, update_job,
+    CopyFailure, DeletionSafetyCheck, PendingSyncPoints, StandbyCommand, StandbyMaintainer, StandbyPhase,
+    deposed_cells, failovers, observe_standby, read, update_job,
 };
 use crate::{
     dispatch::{JobUpdate, NO_WORKER_ERROR_PREFIX},
@@ -154,6 +154,10 @@ async fn run_one_step(script: fn(&Call) -> Bytes) -> Result<bool, TransferFailur
     };
     let observe = || observe_standby(cx, account, &cell).expect("readable").expect("a standby");
     let result = maintainer.step(&observe()).boxed().await.expect("both cells are known");
+    let result = result.map_err(|failure| {
+        let CopyFailure::Transfer(failure) = failure else { panic!("{failure}") };
+        failure
+    });
     assert_eq!(observe().record.standby_phase(), Some(StandbyPhase::Following));
     result.map(|()| super::last_sync_point(&observe()).is_some())
 }
@@ -379,7 +383,7 @@ async fn convert_deposed_cell(script: fn(&Call) -> Bytes, region: &str) -> Resul
             .expect("readable")
             .expect("a standby")
             .record
-            .last_error
+            .error_text()
             .map_or(Ok(()), Err)?;
 
         tokio::select! {

@@ -14,7 +14,6 @@ use crate::fleet::{
 };
 use async_trait::async_trait;
 use bulkhead_api::{MoveOverview, Standby, StandbyState};
-use bulkhead_model::error_text::DECISION_NEEDED_PREFIX;
 use serde_json::Value;
 
 pub struct Standbys;
@@ -79,7 +78,7 @@ impl Feature for Standbys {
             if fleet.fetch_account(account).await?.is_none() {
                 result = Err(format!("{cell} has a copy of {id}, which the fleet does not have: {reason}"));
             }
-            if reason.starts_with(DECISION_NEEDED_PREFIX) {
+            if reason.starts_with("a decision is needed") {
                 result = Err(format!("the copy of {id} in {cell} is kept: {reason}"));
             }
 

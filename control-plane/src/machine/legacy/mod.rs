@@ -1,0 +1,3 @@
+//! The shapes that only old logs and old records have.
+
+pub mod reasons;
