@@ -27,7 +27,7 @@ use bulkhead_api::Bucket;
 use bulkhead_model::{
     AccountId, ClaimId,
     api::{
-        cell::{ClaimOutcome, ResolveClaim},
+        cell::{CHECK_DESTINATION, ClaimOutcome, RESOLVE_CLAIM, ResolveClaim},
         control_plane::{CheckReplicationDestination, ClaimBucket, ClaimResponse, DestinationCheckResult},
     },
     names,
@@ -84,7 +84,7 @@ async fn check_replication_destination(
     let owner = owner.flatten().ok_or_else(|| HttpError::not_found("no account owns this bucket name"))?;
     drop(view);
 
-    Ok(Json(cx.cell_admin.check_replication_destination(&owner.cell, &request).await?))
+    Ok(Json(cx.cell_admin.call(&owner.cell, CHECK_DESTINATION, &request).await?))
 }
 
 #[derive(Deserialize)]
@@ -116,7 +116,7 @@ pub async fn release(
         // Confirm with the account's current cell that the bucket does not exist. The caller may be a cell that no
         // longer serves the account, after a failover or after it was declared lost.
         let request = ResolveClaim { bucket: bucket.clone(), account, claim };
-        if cx.cell_admin.resolve_claim(&account_record.cell, &request).await? == ClaimOutcome::BucketExists {
+        if cx.cell_admin.call(&account_record.cell, RESOLVE_CLAIM, &request).await? == ClaimOutcome::BucketExists {
             return Ok(StatusCode::NO_CONTENT);
         }
 

@@ -4,7 +4,10 @@ use super::{CellAdminClient, CellError};
 use crate::directory::{DirectoryError, read, rules::cell};
 use bulkhead_api::CellNode;
 use bulkhead_model::{CellId, api::control_plane::DamagedObject};
-use bulkhead_transfer::damage::{LOST_CHUNKS_PATH, LostChunk, UNAVAILABLE_CHUNKS_PATH};
+use bulkhead_transfer::{
+    damage::LostChunk,
+    endpoints::{LOST_CHUNKS, UNAVAILABLE_CHUNKS},
+};
 use futures::future::join_all;
 use std::collections::BTreeMap;
 
@@ -18,7 +21,7 @@ impl CellAdminClient {
     pub async fn lost_chunks(&self, cell_id: &CellId, nodes: &[CellNode]) -> Result<Vec<LostChunk>, CellError> {
         let mut chunks = BTreeMap::new();
         let mut unrecoverable_by_chunk = BTreeMap::new();
-        let responses = self.get_from_all_nodes::<Vec<LostChunk>>(cell_id, nodes, LOST_CHUNKS_PATH).await?;
+        let responses = self.get_from_all_nodes(cell_id, nodes, LOST_CHUNKS).await?;
         for chunk in responses.into_iter().filter_map(|(_, response)| response.ok()).flatten() {
             *unrecoverable_by_chunk.entry(chunk.id).or_insert(true) &= chunk.object.is_unrecoverable;
             chunks.insert((chunk.id, DamagedObject { is_unrecoverable: false, ..chunk.object.clone() }), chunk);
@@ -30,9 +33,8 @@ impl CellAdminClient {
 
     /// Whether all of these nodes confirm that the chunks which they cannot repair belong only to deleted objects.
     pub async fn has_lost_only_deleted_objects(&self, cell_id: &CellId, nodes: &[CellNode]) -> Result<bool, CellError> {
-        let lost_by_node = self.get_from_all_nodes::<Vec<LostChunk>>(cell_id, nodes, LOST_CHUNKS_PATH).await?;
-        let unavailable_by_node =
-            self.get_from_all_nodes::<Vec<LostChunk>>(cell_id, nodes, UNAVAILABLE_CHUNKS_PATH).await?;
+        let lost_by_node = self.get_from_all_nodes(cell_id, nodes, LOST_CHUNKS).await?;
+        let unavailable_by_node = self.get_from_all_nodes(cell_id, nodes, UNAVAILABLE_CHUNKS).await?;
         // A node's list of lost chunks may be truncated, but chunks of deleted objects are listed last. If the list
         // contains only such chunks, no chunk of a live object was cut off.
         let is_deleted_and_unrecoverable = |chunk: &LostChunk| chunk.object.is_deleted && chunk.object.is_unrecoverable;
@@ -53,7 +55,7 @@ impl CellAdminClient {
     /// Returns the chunks that cannot be read until a disk or node of the cell is available again, according to the
     /// nodes that respond.
     pub async fn unavailable_chunks(&self, cell_id: &CellId, nodes: &[CellNode]) -> Result<Vec<LostChunk>, CellError> {
-        let responses = self.get_from_all_nodes::<Vec<LostChunk>>(cell_id, nodes, UNAVAILABLE_CHUNKS_PATH).await?;
+        let responses = self.get_from_all_nodes(cell_id, nodes, UNAVAILABLE_CHUNKS).await?;
         Ok(responses.into_iter().filter_map(|(_, response)| response.ok()).flatten().collect())
     }
 }

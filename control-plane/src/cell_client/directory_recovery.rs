@@ -5,7 +5,7 @@ use crate::limits::{CELL_CALL_TIMEOUT, POLL_INTERVAL, RECONCILE_INTERVAL};
 use bulkhead_api::CellNode;
 use bulkhead_model::{
     AccountId, CellId,
-    api::cell::{StoredConfiguration, StoredCopy},
+    api::cell::{INVENTORY_DIGEST, NODE_STATUS, STORED_COPIES, STORED_TOMBSTONES, StoredCopy},
     inventory::InventoryDigest,
     tombstone::Tombstone,
 };
@@ -22,7 +22,7 @@ impl CellAdminClient {
     /// # Errors
     /// Fails if the cell does not respond. The same applies to all calls below.
     pub async fn stored_copies(&self, cell: &CellId) -> Result<Vec<StoredCopy>, CellError> {
-        self.fetch_all_pages(cell, "copies", |entry: &StoredCopy| entry.account.account_id.to_string()).await
+        self.fetch_all_pages(cell, STORED_COPIES, |entry: &StoredCopy| entry.account.account_id.to_string()).await
     }
 
     /// Returns the number of the cell's accounts, keys and bucket names, and a digest of them. All nodes are called
@@ -42,16 +42,14 @@ impl CellAdminClient {
 
     /// Returns the cell's tombstones (deletion records).
     pub async fn stored_tombstones(&self, cell: &CellId) -> Result<Vec<Tombstone>, CellError> {
-        self.fetch_all_pages(cell, "tombstones", Tombstone::storage_key).await
+        self.fetch_all_pages(cell, STORED_TOMBSTONES, Tombstone::storage_key).await
     }
 
     /// Returns the cell from which the account's copy in `cell` is updated. Returns `None` for a kept copy that a move
     /// left behind, because its source is not recorded.
     pub async fn source_of_copy(&self, cell: &CellId, account: AccountId) -> Result<Option<CellId>, CellError> {
-        let query =
-            AccountId::new(account.value() - 1).map(|previous_id| format!("?after={previous_id}")).unwrap_or_default();
-        let path = format!("/admin/v1/holdings/copies{query}");
-        let page: Vec<StoredCopy> = self.call_any_node(cell, Method::GET, &path, None::<&()>).await?;
+        let previous_id = AccountId::new(account.value() - 1).ok();
+        let page = self.get(cell, STORED_COPIES.without_ids().with_query("after", previous_id)).await?;
         Ok(page.into_iter().find(|copy| copy.account.account_id == account).and_then(|copy| copy.source_cell))
     }
 
@@ -72,15 +70,6 @@ impl CellAdminClient {
             ) => true,
         }
     }
-
-    pub async fn stored_configuration(&self, cell: &CellId) -> Result<StoredConfiguration, CellError> {
-        self.call_any_node(cell, Method::GET, "/admin/v1/holdings/configuration", None::<&()>).await
-    }
-
-    /// Stores data in the cell that is needed to rebuild the directory if it is lost.
-    pub async fn put_fleet_recovery_notes(&self, cell: &CellId, notes: &str) -> Result<(), CellError> {
-        self.call_any_node(cell, Method::PUT, "/admin/v1/fleet/notes", Some(notes)).await
-    }
 }
 
 async fn fetch_node_inventory_digest(
@@ -92,7 +81,7 @@ async fn fetch_node_inventory_digest(
         tokio::time::sleep(POLL_INTERVAL).await;
         loop {
             match client
-                .call_json::<(), IgnoredAny>(Method::GET, node, "/admin/v1/status", None, CELL_CALL_TIMEOUT)
+                .call_json::<(), IgnoredAny>(Method::GET, node, NODE_STATUS.spec.path, None, CELL_CALL_TIMEOUT)
                 .await
             {
                 Ok(_) | Err(ClientError::Rejected { .. }) => tokio::time::sleep(RECONCILE_INTERVAL).await,
@@ -103,7 +92,7 @@ async fn fetch_node_inventory_digest(
 
     tokio::select! {
         biased;
-        response = client.call_json::<(), InventoryDigest>(Method::GET, node, "/admin/v1/holdings", None, timeout) => response,
+        response = client.call_endpoint(node, INVENTORY_DIGEST, &(), timeout) => response,
         error = wait_for_status_failure => Err(error),
     }
 }

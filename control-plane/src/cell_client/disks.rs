@@ -1,46 +1,11 @@
-//! Adds, removes, replaces and scrubs the disks of a node, and finds slow disks by comparing their latency with the
-//! cell's median.
+//! Finds slow disks by comparing their latency with the cell's median.
 
-use super::{CellAdminClient, CellError};
 use crate::limits::{SLOW_DISK_MIN_MICROSECONDS, SLOW_DISK_RATIO, SLOW_DISK_SAMPLES_MIN};
 use bulkhead_api::CellNodeStorage;
 use bulkhead_model::{
-    CellId, NodeId,
-    api::cell::{
-        AddDisk, DiskLatency, NodeDisk, NodeDiskState, NodeStorage, RemoveDisk, ReplaceDisk, ScrubProgress,
-        ScrubRequest,
-    },
+    NodeId,
+    api::cell::{DiskLatency, NodeDisk, NodeDiskState, NodeStorage},
 };
-use http::Method;
-use std::net::SocketAddr;
-
-impl CellAdminClient {
-    pub async fn add_disk(&self, cell: &CellId, node: SocketAddr, body: &AddDisk) -> Result<NodeDisk, CellError> {
-        self.call_node(cell, node, Method::POST, "/admin/v1/disks", Some(body)).await
-    }
-
-    pub async fn scrub(
-        &self,
-        cell: &CellId,
-        node: SocketAddr,
-        body: &ScrubRequest,
-    ) -> Result<ScrubProgress, CellError> {
-        self.call_node(cell, node, Method::POST, "/admin/v1/scrub", Some(body)).await
-    }
-
-    pub async fn remove_disk(&self, cell: &CellId, node: SocketAddr, body: &RemoveDisk) -> Result<NodeDisk, CellError> {
-        self.call_node(cell, node, Method::POST, "/admin/v1/disks/remove", Some(body)).await
-    }
-
-    pub async fn replace_disk(
-        &self,
-        cell: &CellId,
-        node: SocketAddr,
-        body: &ReplaceDisk,
-    ) -> Result<NodeDisk, CellError> {
-        self.call_node(cell, node, Method::POST, "/admin/v1/disks/replace", Some(body)).await
-    }
-}
 
 /// A node's storage statistics, or the reason why they are unavailable.
 #[derive(Debug, Clone)]

@@ -6,10 +6,10 @@ use bulkhead_model::{AccountId, CellId, NodeId, Timestamp};
 use bulkhead_transfer::{
     CellClient,
     call::TransferFailure,
+    endpoints::{EXPELLED_INDEX, EXPELLED_KEY},
     ticket::{PublicKey, Ticket},
-    unsent_writes::{EXPELLED_INDEX_PATH, EXPELLED_KEY_PATH, ExpelledIndexSummary},
+    unsent_writes::ExpelledIndexSummary,
 };
-use http::Method;
 use std::net::SocketAddr;
 
 impl CellAdminClient {
@@ -19,7 +19,7 @@ impl CellAdminClient {
     /// Fails if the node is no longer in the cell's record or does not respond. The same applies to all calls below.
     pub async fn expelled_index_summary(&self, cell: &CellId, node: NodeId) -> Result<ExpelledIndexSummary, CellError> {
         let address = self.admin_address_of(cell, node)?;
-        self.call_node(cell, address, Method::GET, EXPELLED_INDEX_PATH, None::<&()>).await
+        self.get_from_node(cell, address, EXPELLED_INDEX).await
     }
 
     /// Returns a transfer client that can only search and read the expelled node's writes.
@@ -71,7 +71,7 @@ impl CellAdminClient {
     /// Fetches the public key of an expelled node. It is not cached, because it changes when the node restarts.
     async fn expelled_node_public_key(&self, cell: &CellId, node: NodeId) -> Result<PublicKey, TransferFailure> {
         let address = self.admin_address_of(cell, node).map_err(transient_failure)?;
-        self.call_node(cell, address, Method::GET, EXPELLED_KEY_PATH, None::<&()>).await.map_err(transient_failure)
+        self.get_from_node(cell, address, EXPELLED_KEY).await.map_err(transient_failure)
     }
 }
 

@@ -1,17 +1,14 @@
 //! Client for the cells' admin APIs. Every call is idempotent, so it can be retried on another node.
 //!
+//! The calls are declared in [`bulkhead_model::api::cell`]. Methods here choose the nodes, or combine several calls.
 //! Secrets pass through this client but are never stored or logged.
 
 mod accounts;
-mod cell_recovery;
-mod custom_keys;
 pub mod damage;
 mod directory_recovery;
 pub mod disks;
-mod endpoint_status;
 mod expelled_nodes;
 mod moves;
-mod restrictions;
 pub mod summary;
 #[cfg(test)]
 mod tests;
@@ -19,25 +16,24 @@ pub mod tickets;
 
 use crate::{
     directory::{Directory, DirectoryError, read},
-    limits::{
-        API_REQUEST_TIMEOUT, CELL_CALL_TIMEOUT, CONCURRENT_NODE_QUERIES, OBJECT_LOCK_SEARCH_TIMEOUT, POLL_INTERVAL,
-    },
+    limits::{API_REQUEST_TIMEOUT, CELL_CALL_TIMEOUT, CONCURRENT_NODE_QUERIES, POLL_INTERVAL},
     provision::tokens::{CellTokens, TokenError},
 };
 use bulkhead_api::{CellLoad, CellNode, CellNodeJobs, CellNodeLoad, NodeQuarantine};
-use bulkhead_model::api::control_plane::{CheckReplicationDestination, DestinationCheckResult};
+use bulkhead_model::api::{
+    cell::{
+        ACCOUNT_USAGE, NODE_JOBS, NODE_LOAD, NODE_STATUS, NODE_STORAGE, QUARANTINED_REQUESTS, REPLICA_STATUS,
+        SEARCH_JOURNAL, STORED_ACCOUNTS, STORED_BUCKETS, UNCHECKED_ACCOUNTS, UncheckedAccount,
+    },
+    endpoint::ENDPOINT_STATUS,
+    typed_endpoint::{Endpoint, ResolvedEndpoint},
+};
 use bulkhead_model::{
-    AccountId, CellId, Epoch, FleetId, NodeId, RequestId, Timestamp,
+    AccountId, CellId, FleetId, NodeId, Timestamp,
     api::{
         audit::{AuditQuery, AuditQueryResult},
-        cell::{
-            AccessExplanation, AccountLocks, AccountPurgeStatus, AccountUsage, CellLifecycle, ChangeUsers,
-            ClaimOutcome, ExplainAccess, FindLocks, FormRaftGroup, IndexFormatAndDigests, JoinFleet, Member, NodeJobs,
-            NodeLoad, NodeStatus, ResolveClaim, RotateCellSecrets, SetMembers, StoredAccount, StoredBucket, User,
-            UserChange, UserChangeResult,
-        },
+        cell::{IndexFormatAndDigests, NodeStatus, StoredAccount, StoredBucket},
         error::OTHER_FLEET_CODE,
-        usage::{AccountUsageReport, UsageRequest},
     },
 };
 use bulkhead_service::{
@@ -53,7 +49,7 @@ use futures::{
     future::{BoxFuture, select_ok},
     stream::FuturesUnordered,
 };
-use http::{Method, StatusCode};
+use http::StatusCode;
 use parking_lot::Mutex;
 use serde::{Serialize, de::DeserializeOwned};
 use std::{collections::HashMap, net::SocketAddr, sync::Arc};
@@ -169,185 +165,51 @@ impl CellAdminClient {
         self.ticket_key_cache.lock().remove(cell);
     }
 
-    /// Requests that the cell delete the data of a suspended account. Call it repeatedly until no data remains.
-    ///
-    /// # Errors
-    /// Fails with a [`CellError`] that indicates whether the call may have been executed. The same applies to all calls
-    /// below.
-    pub async fn purge(
-        &self,
-        cell: &CellId,
-        account: AccountId,
-        epoch: Epoch,
-    ) -> Result<AccountPurgeStatus, CellError> {
-        let path = format!("/admin/v1/accounts/{account}/purge?epoch={epoch}");
-        self.call_any_node(cell, Method::POST, &path, None::<&()>).await
-    }
-
-    /// Performs one page of a rotation of the cell's secrets. Returns the start of the next page, if there is one.
-    pub async fn rotate_secrets(&self, cell: &CellId, page: RotateCellSecrets) -> Result<Option<AccountId>, CellError> {
-        self.call_any_node(cell, Method::POST, "/admin/v1/secrets/rotate", Some(&page)).await
-    }
-
-    /// Returns an account's current storage usage.
-    pub async fn account_usage(&self, cell: &CellId, account: AccountId) -> Result<AccountUsage, CellError> {
-        self.call_any_node(cell, Method::GET, &format!("/admin/v1/accounts/{account}"), None::<&()>).await
-    }
-
-    /// Returns an account's usage over time.
-    pub async fn account_usage_history(
-        &self,
-        cell: &CellId,
-        account: AccountId,
-        query: &UsageRequest,
-    ) -> Result<AccountUsageReport, CellError> {
-        self.call_any_node(cell, Method::POST, &format!("/admin/v1/accounts/{account}/usage"), Some(query)).await
-    }
-
-    /// Returns one page of the usage over time of a cell's accounts.
-    pub async fn usage_history_page(
-        &self,
-        cell: &CellId,
-        after: Option<AccountId>,
-        query: &UsageRequest,
-    ) -> Result<Vec<AccountUsageReport>, CellError> {
-        let after = after.map(|after| format!("?after={after}")).unwrap_or_default();
-        self.call_any_node(cell, Method::POST, &format!("/admin/v1/usage{after}"), Some(query)).await
-    }
-
-    pub async fn check_replication_destination(
-        &self,
-        cell: &CellId,
-        body: &CheckReplicationDestination,
-    ) -> Result<DestinationCheckResult, CellError> {
-        self.call_any_node(cell, Method::POST, "/admin/v1/destinations/check", Some(body)).await
-    }
-
-    /// Checks whether a bucket was created under a name claim. If not, the cell rejects any later use of the claim.
-    pub async fn resolve_claim(&self, cell: &CellId, body: &ResolveClaim) -> Result<ClaimOutcome, CellError> {
-        self.call_any_node(cell, Method::POST, "/admin/v1/claims/settle", Some(body)).await
-    }
-
-    /// Makes the cell a member of the fleet. A cell that belongs to another fleet rejects the call. All nodes are
-    /// called concurrently.
-    pub async fn join_fleet(&self, cell: &CellId, fleet: FleetId) -> Result<(), CellError> {
-        self.call_any_node_concurrently(cell, Method::PUT, "/admin/v1/fleet", Some(JoinFleet { fleet })).await
-    }
-
-    /// Returns the first page of the cell's accounts, as reported by this node.
-    pub async fn accounts_on_node(&self, cell: &CellId, node: SocketAddr) -> Result<Vec<StoredAccount>, CellError> {
-        self.call_node(cell, node, Method::GET, "/admin/v1/holdings/accounts", None::<&()>).await
-    }
-
     /// The accounts that the cell holds, in the order of their ids.
     pub async fn stored_accounts(&self, cell: &CellId) -> Result<Vec<StoredAccount>, CellError> {
-        self.fetch_all_pages(cell, "accounts", |entry: &StoredAccount| entry.account_id.to_string()).await
+        self.fetch_all_pages(cell, STORED_ACCOUNTS, |entry: &StoredAccount| entry.account_id.to_string()).await
     }
 
     /// The buckets that the cell holds, in the order of their names.
     pub async fn stored_buckets(&self, cell: &CellId) -> Result<Vec<StoredBucket>, CellError> {
-        self.fetch_all_pages(cell, "buckets", |entry: &StoredBucket| entry.bucket.clone()).await
+        self.fetch_all_pages(cell, STORED_BUCKETS, |entry: &StoredBucket| entry.bucket.clone()).await
     }
 
-    /// Fetches all pages of the list `list_name`, such as the cell's accounts or buckets. An empty page ends the list.
+    pub async fn accounts_unchecked_since_recovery(&self, cell: &CellId) -> Result<Vec<UncheckedAccount>, CellError> {
+        self.fetch_all_pages(cell, UNCHECKED_ACCOUNTS, |unchecked: &UncheckedAccount| unchecked.account.to_string())
+            .await
+    }
+
+    /// Fetches all pages of a list, such as the cell's accounts or buckets. An empty page ends the list.
     async fn fetch_all_pages<T: DeserializeOwned>(
         &self,
         cell: &CellId,
-        list_name: &str,
+        endpoint: Endpoint<(), Vec<T>>,
         cursor_of: fn(&T) -> String,
     ) -> Result<Vec<T>, CellError> {
+        let endpoint = endpoint.without_ids();
         let mut items = Vec::new();
-        let mut query = String::new();
+        let mut cursor = None;
         loop {
-            let path = format!("/admin/v1/holdings/{list_name}{query}");
-            let page: Vec<T> = self.call_any_node(cell, Method::GET, &path, None::<&()>).await?;
+            let page = self.get(cell, endpoint.clone().with_query("after", cursor)).await?;
             let Some(last) = page.last() else { return Ok(items) };
-            query = format!("?after={}", cursor_of(last));
+            cursor = Some(cursor_of(last));
             items.extend(page);
         }
     }
 
-    /// Returns the results of the lifecycle rules in the cell's buckets.
-    pub async fn lifecycle_rule_results(&self, cell: &CellId) -> Result<CellLifecycle, CellError> {
-        self.call_any_node(cell, Method::GET, "/admin/v1/lifecycle", None::<&()>).await
-    }
-
-    /// Searches all object versions of an account for object locks. The result has a continuation cursor if the search
-    /// did not finish within [`OBJECT_LOCK_SEARCH_TIMEOUT`].
-    pub async fn find_object_locks(&self, cell: &CellId, account: AccountId) -> Result<AccountLocks, CellError> {
-        let deadline = self.env.clock.now() + OBJECT_LOCK_SEARCH_TIMEOUT;
-        let mut locks = AccountLocks::default();
-        loop {
-            let body = FindLocks { after: locks.next.take() };
-            let page = self.call_account_api(cell, account, (Method::POST, "locks"), Some(&body)).await?;
-            locks = locks.merge(page);
-            if locks.next.is_none() || self.env.clock.now() >= deadline {
-                return Ok(locks);
-            }
-        }
-    }
-
-    /// Checks whether an S3 request that is made by the account, or that is addressed to one of its buckets, would be
-    /// allowed.
-    pub async fn explain_access(
-        &self,
-        cell: &CellId,
-        account: AccountId,
-        body: &ExplainAccess,
-    ) -> Result<AccessExplanation, CellError> {
-        self.call_any_node(cell, Method::POST, &format!("/admin/v1/accounts/{account}/access"), Some(body)).await
-    }
-
-    /// Calls `path` under the admin path of an account. The call must be idempotent.
-    pub async fn call_account_api<Q: Serialize, A: DeserializeOwned>(
-        &self,
-        cell: &CellId,
-        account: AccountId,
-        (method, path): (Method, &str),
-        body: Option<&Q>,
-    ) -> Result<A, CellError> {
-        self.call_any_node(cell, method, &format!("/admin/v1/accounts/{account}/{path}"), body).await
-    }
-
-    /// The users of an account.
-    pub async fn users(&self, cell: &CellId, account: AccountId) -> Result<Vec<User>, CellError> {
-        self.call_any_node(cell, Method::GET, &format!("/admin/v1/accounts/{account}/users"), None::<&()>).await
-    }
-
-    /// Changes the users of an account. The change is applied once, even if the call is retried on several nodes.
-    pub async fn change_users(
-        &self,
-        cell: &CellId,
-        account: AccountId,
-        change: UserChange,
-    ) -> Result<UserChangeResult, CellError> {
-        let body = ChangeUsers { request: RequestId(self.env.rng.u128()), change };
-        self.call_any_node(cell, Method::POST, &format!("/admin/v1/accounts/{account}/users"), Some(&body)).await
-    }
-
-    /// Forms the cell's Raft group through one node.
-    pub async fn form_raft_group(
-        &self,
-        cell: &CellId,
-        node: SocketAddr,
-        body: &FormRaftGroup,
-    ) -> Result<(), CellError> {
-        self.call_node(cell, node, Method::POST, "/admin/v1/form", Some(body)).await
-    }
-
-    /// Adds a non-voting member (learner) to the cell's Raft group, through the leader.
-    pub async fn add_learner(&self, cell: &CellId, leader: SocketAddr, body: &Member) -> Result<(), CellError> {
-        self.call_node(cell, leader, Method::POST, "/admin/v1/members", Some(body)).await
-    }
-
-    /// Replaces the voters, through the leader.
-    pub async fn set_voters(&self, cell: &CellId, leader: SocketAddr, body: &SetMembers) -> Result<(), CellError> {
-        self.call_node(cell, leader, Method::PUT, "/admin/v1/voters", Some(body)).await
-    }
-
     /// Returns one node's view of itself and its cell.
     pub async fn node_status(&self, cell: &CellId, node: SocketAddr) -> Result<NodeStatus, CellError> {
-        self.call_node(cell, node, Method::GET, "/admin/v1/status", None::<&()>).await
+        self.get_from_node(cell, node, NODE_STATUS).await
+    }
+
+    /// Returns the address at which a node's endpoint is ready to serve plain HTTP, if there is one.
+    ///
+    /// # Errors
+    /// Fails if the node does not respond.
+    pub async fn plain_http_endpoint(&self, cell: &CellId, node: SocketAddr) -> Result<Option<SocketAddr>, CellError> {
+        let status = self.get_from_node(cell, node, ENDPOINT_STATUS).await?;
+        Ok(status.http.filter(|_| status.ready && !status.redirects_to_https))
     }
 
     /// Checks that a cell serves requests: one of its nodes must complete a read that needs a majority. All nodes are
@@ -366,9 +228,8 @@ impl CellAdminClient {
             let client = client.clone();
             let cell = cell.clone();
             let attempt = async move {
-                let path = format!("/admin/v1/accounts/{}", AccountId::FIRST);
-                let read =
-                    client.call_json::<(), AccountUsage>(Method::GET, node.admin, &path, None, CELL_CALL_TIMEOUT);
+                let endpoint = ACCOUNT_USAGE.with_ids(&AccountId::FIRST);
+                let read = client.call_endpoint(node.admin, endpoint, &(), CELL_CALL_TIMEOUT);
                 match read.await.map_err(|error| cell_error(&cell, error)) {
                     // A "no such account" error also shows that the read completed.
                     Ok(_) | Err(CellError::Rejected { .. }) => Ok(()),
@@ -388,7 +249,7 @@ impl CellAdminClient {
         cell: &CellId,
         nodes: &[CellNode],
     ) -> Result<Vec<NodeStorageResponse>, CellError> {
-        let responses = self.get_from_all_nodes(cell, nodes, "/admin/v1/storage").await?;
+        let responses = self.get_from_all_nodes(cell, nodes, NODE_STORAGE).await?;
         Ok(responses.into_iter().map(|(node, storage)| NodeStorageResponse { node, storage }).collect())
     }
 
@@ -398,7 +259,7 @@ impl CellAdminClient {
         cell: &CellId,
         nodes: &[CellNode],
     ) -> Result<Vec<(NodeId, Result<IndexFormatAndDigests, String>)>, CellError> {
-        self.get_from_all_nodes(cell, nodes, "/admin/v1/replica").await
+        self.get_from_all_nodes(cell, nodes, REPLICA_STATUS).await
     }
 
     /// Returns the newest index format that any node of the cell writes.
@@ -412,13 +273,12 @@ impl CellAdminClient {
             return Ok(format);
         }
 
-        let response = self.call_any_node_concurrently(cell, Method::GET, "/admin/v1/replica", None::<()>).await;
-        response.map(|replica: IndexFormatAndDigests| replica.format)
+        Ok(self.call_concurrently(cell, REPLICA_STATUS, &()).await?.format)
     }
 
     /// Returns the load of all nodes of a cell. A node that does not respond is included with its error.
     pub async fn load_report(&self, cell: &CellId, nodes: &[CellNode]) -> Result<CellLoad, CellError> {
-        let responses = self.get_from_all_nodes::<NodeLoad>(cell, nodes, "/admin/v1/load").await?.into_iter();
+        let responses = self.get_from_all_nodes(cell, nodes, NODE_LOAD).await?.into_iter();
         let entries = responses.map(|(node, load)| {
             let (load, unreachable_reason) = split_result(load);
             CellNodeLoad { node, load, unreachable_reason }
@@ -428,7 +288,7 @@ impl CellAdminClient {
 
     /// Returns the background jobs of all nodes of a cell. A node that does not respond is included with its error.
     pub async fn jobs(&self, cell: &CellId, nodes: &[CellNode]) -> Result<Vec<CellNodeJobs>, CellError> {
-        let responses = self.get_from_all_nodes::<NodeJobs>(cell, nodes, "/admin/v1/jobs").await?.into_iter();
+        let responses = self.get_from_all_nodes(cell, nodes, NODE_JOBS).await?.into_iter();
         let entries = responses.map(|(node, jobs)| {
             let (jobs, unreachable_reason) = split_result(jobs);
             CellNodeJobs { node, jobs, unreachable_reason }
@@ -441,9 +301,8 @@ impl CellAdminClient {
     pub async fn search_journals(&self, cell: &CellId, request: &AuditQuery) -> Result<AuditQueryResult, CellError> {
         let client = self.admin_client(cell).await?;
         let nodes = self.nodes_in_call_order(cell)?;
-        let calls = nodes.iter().map(|node| {
-            client.call_json(Method::POST, node.admin, "/admin/v1/changes", Some(request), CELL_CALL_TIMEOUT)
-        });
+        let calls =
+            nodes.iter().map(|node| client.call_endpoint(node.admin, SEARCH_JOURNAL, request, CELL_CALL_TIMEOUT));
         let responses = futures::future::join_all(calls).await;
         let mut results = AuditQueryResult::default();
 
@@ -464,7 +323,7 @@ impl CellAdminClient {
         cell: &CellId,
         nodes: &[CellNode],
     ) -> Result<Vec<NodeQuarantine>, CellError> {
-        let responses = self.get_from_all_nodes::<Vec<_>>(cell, nodes, "/admin/v1/quarantine").await?.into_iter();
+        let responses = self.get_from_all_nodes(cell, nodes, QUARANTINED_REQUESTS).await?.into_iter();
         let entries = responses.map(|(node, quarantined)| {
             let (quarantined, unreachable_reason) = split_result(quarantined);
             NodeQuarantine { node, quarantined: quarantined.unwrap_or_default(), unreachable_reason }
@@ -477,7 +336,7 @@ impl CellAdminClient {
         &self,
         cell: &CellId,
         nodes: &[CellNode],
-        path: &str,
+        endpoint: Endpoint<(), A>,
     ) -> Result<Vec<(NodeId, Result<A, String>)>, CellError> {
         // A cell that is not provisioned yet, or that is retired, has no nodes and may have no admin token.
         if nodes.is_empty() {
@@ -485,16 +344,12 @@ impl CellAdminClient {
         }
 
         let client = self.admin_client(cell).await?;
+        let endpoint = endpoint.without_ids();
         let calls = nodes.iter().map(async |node| {
-            let response = client.call_json::<(), A>(Method::GET, node.admin, path, None, CELL_CALL_TIMEOUT).await;
+            let response = client.call_endpoint(node.admin, endpoint.clone(), &(), CELL_CALL_TIMEOUT).await;
             (node.node, response.map_err(|error| error.to_string()))
         });
         Ok(futures::future::join_all(calls).await)
-    }
-
-    /// Ends the quarantine of the requests with this fingerprint on one node, which notifies the other nodes.
-    pub async fn lift_quarantine(&self, cell: &CellId, node: SocketAddr, fingerprint: &str) -> Result<(), CellError> {
-        self.call_node(cell, node, Method::DELETE, &format!("/admin/v1/quarantine/{fingerprint}"), None::<&()>).await
     }
 
     /// Returns the public key that verifies the cell's vouchers.
@@ -549,54 +404,63 @@ impl CellAdminClient {
     }
 
     /// Calls one node, once.
-    async fn call_node<Q: Serialize, A: DeserializeOwned>(
+    pub async fn call_node<Req: Serialize + 'static, Resp: DeserializeOwned>(
         &self,
         cell: &CellId,
         node: SocketAddr,
-        method: Method,
-        path: &str,
-        body: Option<&Q>,
-    ) -> Result<A, CellError> {
+        endpoint: impl Into<ResolvedEndpoint<Req, Resp>>,
+        request: &Req,
+    ) -> Result<Resp, CellError> {
         let client = self.admin_client(cell).await?;
-        client.call_json(method, node, path, body, CELL_CALL_TIMEOUT).await.map_err(|error| cell_error(cell, error))
+        client.call_endpoint(node, endpoint, request, CELL_CALL_TIMEOUT).await.map_err(|error| cell_error(cell, error))
     }
 
-    /// Calls all nodes concurrently, and returns the first successful response.
-    async fn call_any_node_concurrently<Q, A>(
+    /// Like [`Self::call_node`], for a call without a request body.
+    pub async fn get_from_node<Resp: DeserializeOwned>(
         &self,
         cell: &CellId,
-        method: Method,
-        path: &'static str,
-        body: Option<Q>,
-    ) -> Result<A, CellError>
-    where
-        Q: Serialize + Clone + Send + Sync,
-        A: DeserializeOwned + Send,
-    {
+        node: SocketAddr,
+        endpoint: impl Into<ResolvedEndpoint<(), Resp>>,
+    ) -> Result<Resp, CellError> {
+        self.call_node(cell, node, endpoint, &()).await
+    }
+
+    /// Calls all nodes concurrently, so that a cell that is down is detected quickly. Returns the first successful
+    /// response.
+    pub async fn call_concurrently<Req: Serialize + Sync + 'static, Resp: DeserializeOwned + Send>(
+        &self,
+        cell: &CellId,
+        endpoint: Endpoint<Req, Resp>,
+        request: &Req,
+    ) -> Result<Resp, CellError> {
         let client = self.admin_client(cell).await?;
         let nodes = self.nodes_in_call_order(cell)?;
-        let call_node = |node: CellNode| {
-            let client = client.clone();
-            let method = method.clone();
-            let body = body.clone();
-            async move { client.call_json(method, node.admin, path, body.as_ref(), CELL_CALL_TIMEOUT).await }.boxed()
-        };
-
+        let endpoint = endpoint.without_ids();
+        let call_node =
+            |node: CellNode| client.call_endpoint(node.admin, endpoint.clone(), request, CELL_CALL_TIMEOUT).boxed();
         first_success(cell, nodes.into_iter().map(call_node).collect()).await
     }
 
-    /// Calls the nodes one after another until one responds or the deadline passes.
-    async fn call_any_node<Q, A>(
+    /// Like [`Self::call`], for a call without a request body.
+    pub async fn get<Resp: DeserializeOwned>(
         &self,
         cell: &CellId,
-        method: Method,
-        path: &str,
-        body: Option<&Q>,
-    ) -> Result<A, CellError>
-    where
-        Q: Serialize + ?Sized,
-        A: DeserializeOwned,
-    {
+        endpoint: impl Into<ResolvedEndpoint<(), Resp>>,
+    ) -> Result<Resp, CellError> {
+        self.call(cell, endpoint, &()).await
+    }
+
+    /// Calls the nodes one after another until one responds or the deadline passes.
+    ///
+    /// # Errors
+    /// Fails with a [`CellError`] that indicates whether the call may have been executed, as all other calls do.
+    pub async fn call<Req: Serialize + 'static, Resp: DeserializeOwned>(
+        &self,
+        cell: &CellId,
+        endpoint: impl Into<ResolvedEndpoint<Req, Resp>>,
+        request: &Req,
+    ) -> Result<Resp, CellError> {
+        let endpoint: ResolvedEndpoint<Req, Resp> = endpoint.into();
         let client = self.admin_client(cell).await?;
         let nodes = self.nodes_in_call_order(cell)?;
         let deadline = self.env.clock.now() + API_REQUEST_TIMEOUT;
@@ -606,7 +470,7 @@ impl CellAdminClient {
         while self.env.clock.now() < deadline && !nodes.is_empty() {
             for node in &nodes {
                 let timeout = CELL_CALL_TIMEOUT.min(deadline.saturating_duration_since(self.env.clock.now()));
-                match client.call_json(method.clone(), node.admin, path, body, timeout).await {
+                match client.call_endpoint(node.admin, endpoint.clone(), request, timeout).await {
                     Ok(response) => {
                         self.last_responder.lock().insert(cell.clone(), node.admin);
                         return Ok(response);

@@ -3,9 +3,9 @@
 use super::{CellAdminClient, CellError};
 use crate::directory::{DirectoryError, read, record::disaster_recovery::UnsentWritesState, rules::cell};
 use bulkhead_api::CellNode;
-use bulkhead_model::{AccountId, CellId, api::cell::LargeAccount};
+use bulkhead_model::{AccountId, CellId, api::cell::ACCOUNT_USAGE};
 use bulkhead_transfer::CellClient;
-use http::{Method, StatusCode};
+use http::StatusCode;
 use std::net::SocketAddr;
 
 impl CellAdminClient {
@@ -50,15 +50,9 @@ impl CellAdminClient {
         if self.admin_addresses(cell_id)?.is_none() {
             return Ok(None);
         }
-        match self.account_usage(cell_id, account).await {
+        match self.get(cell_id, ACCOUNT_USAGE.with_ids(&account)).await {
             Err(CellError::Rejected { status: StatusCode::NOT_FOUND, .. }) => Ok(None),
             usage => Ok(usage?.messages),
         }
-    }
-
-    /// Returns the accounts that store the most data in a cell. All nodes are called concurrently, so that a cell that
-    /// is down is detected quickly.
-    pub async fn largest_accounts(&self, cell_id: &CellId) -> Result<Vec<LargeAccount>, CellError> {
-        self.call_any_node_concurrently(cell_id, Method::GET, "/admin/v1/holdings/largest", None::<()>).await
     }
 }

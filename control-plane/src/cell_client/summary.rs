@@ -11,18 +11,17 @@ use bulkhead_model::{
     CellId, NodeId, Timestamp,
     api::{
         cell::{
-            AccountsNeedingAction, CELL_SUMMARY_PATH, CellSummary, IndexRecovery, NodeJobs, NodeLoad, NodeStatus,
-            NodeStorage, NodeSummary, RequestCounts,
+            AccountsNeedingAction, CELL_SUMMARY, CellSummary, IndexRecovery, NODE_JOBS, NODE_LOAD, NODE_STORAGE,
+            NodeJobs, NodeLoad, NodeStatus, NodeStorage, NodeSummary, RequestCounts,
         },
         control_plane::DamagedObject,
-        endpoint::EndpointStatus,
+        endpoint::{ENDPOINT_STATUS, EndpointStatus},
     },
 };
 use futures::{
     FutureExt as _,
     future::{join, join_all, join5},
 };
-use http::Method;
 use tokio::time::Instant;
 
 /// One observation of all nodes of a cell.
@@ -165,7 +164,7 @@ impl CellAdminClient {
 
     async fn query_via_summary(&self, cell: &CellId, nodes: Vec<&CellNode>, round: usize) -> Vec<NodeObservation> {
         let Some(summary_node) = nodes.get(round % nodes.len().max(1)) else { return Vec::new() };
-        let call = self.call_node(cell, summary_node.admin, Method::GET, CELL_SUMMARY_PATH, None::<&()>);
+        let call = self.get_from_node(cell, summary_node.admin, CELL_SUMMARY);
         let mut summaries = match tokio::time::timeout(CELL_SUMMARY_TIMEOUT, call).await {
             Ok(Ok(CellSummary { nodes })) => nodes,
             // The node is down. Treat the summary as empty, so that every node is queried directly.
@@ -218,10 +217,10 @@ impl CellAdminClient {
 
         let (status, load, storage, jobs, endpoint) = join5(
             self.node_status(cell, node.admin),
-            self.call_node(cell, node.admin, Method::GET, "/admin/v1/load", None::<&()>),
-            self.call_node(cell, node.admin, Method::GET, "/admin/v1/storage", None::<&()>),
-            self.call_node(cell, node.admin, Method::GET, "/admin/v1/jobs", None::<&()>),
-            self.endpoint_status(cell, node.admin),
+            self.get_from_node(cell, node.admin, NODE_LOAD),
+            self.get_from_node(cell, node.admin, NODE_STORAGE),
+            self.get_from_node(cell, node.admin, NODE_JOBS),
+            self.get_from_node(cell, node.admin, ENDPOINT_STATUS),
         )
         .await;
 

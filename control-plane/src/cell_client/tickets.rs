@@ -12,11 +12,11 @@ use bulkhead_transfer::{
     CellClient,
     backup::BackupKey,
     call::TransferFailure,
+    endpoints::PUBLIC_KEY,
     terms::JobTerms,
-    ticket::{PUBLIC_KEY_PATH, PublicKey, SealedBackupKey, Ticket, TicketClaims, TicketGrant, TicketKey},
+    ticket::{PublicKey, SealedBackupKey, Ticket, TicketClaims, TicketGrant, TicketKey},
 };
 use futures::{FutureExt as _, future::select_ok};
-use http::Method;
 use std::{net::SocketAddr, sync::Arc};
 use tokio::time::Instant;
 
@@ -195,10 +195,7 @@ impl CellAdminClient {
         let client = self.admin_client(cell).await?;
         let call_node = |node: SocketAddr| {
             let client = client.clone();
-            async move {
-                client.call_json::<(), PublicKey>(Method::POST, node, PUBLIC_KEY_PATH, None, CELL_CALL_TIMEOUT).await
-            }
-            .boxed()
+            async move { client.call_endpoint(node, PUBLIC_KEY, &(), CELL_CALL_TIMEOUT).await }.boxed()
         };
 
         let first_response = select_ok(nodes.into_iter().map(call_node));

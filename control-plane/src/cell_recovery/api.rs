@@ -22,7 +22,7 @@ use crate::{
 };
 use axum::{Json, extract::State};
 use bulkhead_api::{BlockedAccount, CellRecovery, CellRecoveryPlan};
-use bulkhead_model::{AccountId, CellId};
+use bulkhead_model::{AccountId, CellId, api::cell::LATEST_RECOVERY};
 use futures::future::try_join_all;
 use http::StatusCode;
 
@@ -69,7 +69,7 @@ async fn start(
 
 async fn show(State(cx): State<Context>, PathId(id): PathId<CellId>) -> ApiResult<Option<CellRecovery>> {
     let cell = require_cell_in_service(&cx, &id).await?;
-    let Some(recovery) = cx.cell_admin.latest_recovery(&id).await? else { return Ok(Json(None)) };
+    let Some(recovery) = cx.cell_admin.get(&id, LATEST_RECOVERY).await? else { return Ok(Json(None)) };
     let blocked = if recovery.is_finished {
         Vec::new()
     } else {
@@ -114,7 +114,7 @@ async fn accept_incomplete_account(
         || HttpError::conflict(format!("the recovery of cell {id} does not list account {account} as incomplete"));
     let recovery = cx
         .cell_admin
-        .latest_recovery(&id)
+        .get(&id, LATEST_RECOVERY)
         .await?
         .filter(|recovery| !recovery.is_finished)
         .ok_or_else(not_incomplete_error)?;

@@ -13,10 +13,10 @@ use axum::{
     extract::{Path, State},
 };
 use bulkhead_model::api::cell::{
-    BeginRewind, CancelRewind, EraseHistory, PausedActions, ResumePausedActions, RewindPlan, RewindPlanRequest,
-    RewindStatus, RewindTarget, SetBucketUndoDays, SetUndoDays, UndoLogStatus,
+    BEGIN_REWIND, BeginRewind, CANCEL_REWIND, CancelRewind, ERASE_HISTORY, EraseHistory, PAUSED_ACTIONS, PLAN_REWIND,
+    PausedActions, RESUME_PAUSED_ACTIONS, ResumePausedActions, RewindPlan, RewindPlanRequest, RewindStatus,
+    RewindTarget, SET_BUCKET_UNDO_DAYS, SET_UNDO_DAYS, SetBucketUndoDays, SetUndoDays, UNDO_LOG, UndoLogStatus,
 };
-use http::Method;
 
 pub fn routes(routes: Routes) -> Routes {
     routes
@@ -33,11 +33,7 @@ pub fn routes(routes: Routes) -> Routes {
 
 async fn show_undo_log(State(cx): State<Context>, Path(account): Path<String>) -> ApiResult<UndoLogStatus> {
     let (account, cell) = resolve_account_cell(&cx, &account).await?;
-    cx.cell_admin
-        .call_account_api(&cell, account, (Method::GET, "undo-log"), None::<&()>)
-        .await
-        .map(Json)
-        .map_err(cell_error_to_http)
+    cx.cell_admin.get(&cell, UNDO_LOG.with_ids(&account)).await.map(Json).map_err(cell_error_to_http)
 }
 
 async fn set_undo_days(
@@ -46,11 +42,8 @@ async fn set_undo_days(
     JsonBody(days): JsonBody<SetUndoDays>,
 ) -> ApiResult<UndoLogStatus> {
     let (account, cell) = resolve_account_cell(&cx, &account).await?;
-    let undo_log_status: UndoLogStatus = cx
-        .cell_admin
-        .call_account_api(&cell, account, (Method::PUT, "undo-log"), Some(&days))
-        .await
-        .map_err(cell_error_to_http)?;
+    let undo_log_status: UndoLogStatus =
+        cx.cell_admin.call(&cell, SET_UNDO_DAYS.with_ids(&account), &days).await.map_err(cell_error_to_http)?;
     record_audit_entry(&cx, "SetUndoDays", format!("{} days of account {account}", undo_log_status.days)).await;
     Ok(Json(undo_log_status))
 }
@@ -63,7 +56,7 @@ async fn set_bucket_undo_days(
     let (account, cell) = resolve_account_cell(&cx, &account).await?;
     let undo_log_status = cx
         .cell_admin
-        .call_account_api(&cell, account, (Method::PUT, "undo-log/bucket"), Some(&request))
+        .call(&cell, SET_BUCKET_UNDO_DAYS.with_ids(&account), &request)
         .await
         .map_err(cell_error_to_http)?;
 
@@ -79,11 +72,8 @@ async fn erase_history(
     JsonBody(request): JsonBody<EraseHistory>,
 ) -> ApiResult<UndoLogStatus> {
     let (account, cell) = resolve_account_cell(&cx, &account).await?;
-    let undo_log_status = cx
-        .cell_admin
-        .call_account_api(&cell, account, (Method::POST, "undo-log/erase"), Some(&request))
-        .await
-        .map_err(cell_error_to_http)?;
+    let undo_log_status =
+        cx.cell_admin.call(&cell, ERASE_HISTORY.with_ids(&account), &request).await.map_err(cell_error_to_http)?;
 
     let EraseHistory { bucket, key, is_prefix } = request;
     let kind = if is_prefix { "prefix" } else { "key" };
@@ -97,11 +87,8 @@ async fn start(
     JsonBody(request): JsonBody<BeginRewind>,
 ) -> ApiResult<UndoLogStatus> {
     let (account, cell) = resolve_account_cell(&cx, &account).await?;
-    let undo_log_status = cx
-        .cell_admin
-        .call_account_api(&cell, account, (Method::POST, "restores"), Some(&request))
-        .await
-        .map_err(cell_error_to_http)?;
+    let undo_log_status =
+        cx.cell_admin.call(&cell, BEGIN_REWIND.with_ids(&account), &request).await.map_err(cell_error_to_http)?;
     let RewindTarget { at, bucket, .. } = request.target;
     let scope = bucket.map_or_else(|| "everything".to_owned(), |bucket| format!("bucket {bucket}"));
     record_audit_entry(&cx, "RestoreToMoment", format!("{scope} at {} of account {account}", format_time(at))).await;
@@ -114,11 +101,7 @@ async fn plan(
     JsonBody(request): JsonBody<RewindPlanRequest>,
 ) -> ApiResult<RewindPlan> {
     let (account, cell) = resolve_account_cell(&cx, &account).await?;
-    cx.cell_admin
-        .call_account_api(&cell, account, (Method::POST, "restores/plan"), Some(&request))
-        .await
-        .map(Json)
-        .map_err(cell_error_to_http)
+    cx.cell_admin.call(&cell, PLAN_REWIND.with_ids(&account), &request).await.map(Json).map_err(cell_error_to_http)
 }
 
 async fn cancel(
@@ -127,11 +110,8 @@ async fn cancel(
     JsonBody(request): JsonBody<CancelRewind>,
 ) -> ApiResult<RewindStatus> {
     let (account, cell) = resolve_account_cell(&cx, &account).await?;
-    let rewind: RewindStatus = cx
-        .cell_admin
-        .call_account_api(&cell, account, (Method::POST, "restores/cancel"), Some(&request))
-        .await
-        .map_err(cell_error_to_http)?;
+    let rewind: RewindStatus =
+        cx.cell_admin.call(&cell, CANCEL_REWIND.with_ids(&account), &request).await.map_err(cell_error_to_http)?;
 
     if rewind.cancelled {
         record_audit_entry(
@@ -147,11 +127,7 @@ async fn cancel(
 
 async fn get_paused_actions(State(cx): State<Context>, Path(account): Path<String>) -> ApiResult<PausedActions> {
     let (account, cell) = resolve_account_cell(&cx, &account).await?;
-    cx.cell_admin
-        .call_account_api(&cell, account, (Method::GET, "timers"), None::<&()>)
-        .await
-        .map(Json)
-        .map_err(cell_error_to_http)
+    cx.cell_admin.get(&cell, PAUSED_ACTIONS.with_ids(&account)).await.map(Json).map_err(cell_error_to_http)
 }
 
 async fn resume_paused_actions(
@@ -162,7 +138,7 @@ async fn resume_paused_actions(
     let (account, cell) = resolve_account_cell(&cx, &account).await?;
     let paused_actions = cx
         .cell_admin
-        .call_account_api(&cell, account, (Method::POST, "timers/confirm"), Some(&request))
+        .call(&cell, RESUME_PAUSED_ACTIONS.with_ids(&account), &request)
         .await
         .map_err(cell_error_to_http)?;
 

@@ -20,7 +20,9 @@ use crate::{
     },
 };
 use bulkhead_model::{
-    CellId, probe,
+    CellId,
+    api::cell::PROBE_ACCOUNT_KEY,
+    probe,
     request_stats::{RequestKind, RequestStats},
 };
 use bulkhead_service::{Env, client::Client};
@@ -91,7 +93,9 @@ impl SyntheticLoad {
     /// # Errors
     /// Fails if the cell does not return the access key of its probe account.
     pub async fn new(cx: &Context, cell: &CellId) -> Result<Self, CellError> {
-        let signer = Signer::for_probe_account(cx.cell_admin.probe_account_key(cell).await?.secret_access_key);
+        let signer = Signer::for_probe_account(
+            cx.cell_admin.call_concurrently(cell, PROBE_ACCOUNT_KEY, &()).await?.secret_access_key,
+        );
         Ok(Self {
             client: cx.cell_admin.s3_client(),
             plain_http_client: Client::new(None, None),

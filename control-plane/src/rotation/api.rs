@@ -19,8 +19,8 @@ use crate::{
     },
 };
 use axum::{Json, extract::State};
-use bulkhead_model::AccountId;
-use http::{Method, StatusCode};
+use bulkhead_model::{AccountId, api::cell::REKEY_ACCOUNT};
+use http::StatusCode;
 
 pub fn routes(routes: Routes) -> Routes {
     routes
@@ -71,7 +71,7 @@ async fn rekey_account(State(cx): State<Context>, PathId(id): PathId<AccountId>)
     let cell = read::account(&cx.directory.linearizable_view().await?, id)?.ok_or(Rejection::NoSuchAccount(id))?.cell;
     // The cell must know all earlier rekeys, so that this one is ordered after them.
     synchronize(&cx.directory, &cx.cell_admin, id, &cell).await?;
-    cx.cell_admin.call_account_api::<(), ()>(&cell, id, (Method::POST, "rekey"), None).await?;
+    cx.cell_admin.call(&cell, REKEY_ACCOUNT.with_ids(&id), &()).await?;
     // Once the directory has the revocation, it holds even if the cell is lost.
     import_from_cell(&cx.directory, &cx.cell_admin, id, &cell, false).await?;
 

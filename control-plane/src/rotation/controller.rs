@@ -21,7 +21,7 @@ use bulkhead_hosting::{
 };
 use bulkhead_model::{
     CellId,
-    api::cell::RotateCellSecrets,
+    api::cell::{ROTATE_SECRETS, RotateCellSecrets},
     restrictions::{Restriction, Restrictions},
 };
 use bulkhead_raft_store::StoreError;
@@ -129,7 +129,7 @@ impl RotationController {
     async fn rotate_cell(&self, cell: CellId, rotation: &Rotation) -> Result<(), RotationError> {
         let cx = &self.0;
         let mut page = RotateCellSecrets { rotation: rotation.started_at.0, after: None };
-        while let Some(last_account) = cx.cell_admin.rotate_secrets(&cell, page).await? {
+        while let Some(last_account) = cx.cell_admin.call(&cell, ROTATE_SECRETS, &page).await? {
             page.after = Some(last_account);
         }
 

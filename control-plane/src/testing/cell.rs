@@ -27,7 +27,8 @@ use bulkhead_model::{
 };
 use bulkhead_transfer::{
     call::{self, Call},
-    ticket::{PUBLIC_KEY_PATH, PublicKey},
+    endpoints::PUBLIC_KEY,
+    ticket::PublicKey,
 };
 use bytes::Bytes;
 use http::StatusCode;
@@ -126,7 +127,7 @@ pub fn routes(cell: SharedFakeCell) -> Router {
         .route("/admin/v1/jobs", axum::routing::get(jobs))
         .route("/admin/v1/replica", get(replica_status))
         .route(ENDPOINT_STATUS_PATH, get(endpoint_status))
-        .route(PUBLIC_KEY_PATH, post(public_key))
+        .route(PUBLIC_KEY.spec.path, post(public_key))
         .route("/admin/v1/claims/settle", post(resolve_claim))
         .route("/admin/v1/holdings", get(inventory_digest))
         .route("/admin/v1/holdings/accounts", get(list_inventory_accounts))

@@ -14,13 +14,6 @@ use bulkhead_model::api::control_plane::DamagedObject;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-/// The path at which a node lists its [`LostChunk`]s as JSON.
-pub const LOST_CHUNKS_PATH: &str = "/admin/v1/lost-chunks";
-
-/// The path at which a node lists the chunks that cannot be read until a disk or node comes back. These must never be
-/// declared unrecoverable.
-pub const UNAVAILABLE_CHUNKS_PATH: &str = "/admin/v1/unavailable-chunks";
-
 /// A chunk for which every node of a cell has reported that it has no intact copy.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LostChunk {

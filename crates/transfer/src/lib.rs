@@ -15,6 +15,7 @@ pub mod chain_scan;
 pub mod copier;
 pub mod copy_deletion;
 pub mod damage;
+pub mod endpoints;
 pub mod import_session;
 pub mod kept_copy;
 pub mod limits;

@@ -27,8 +27,6 @@ use ring::{
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
-/// A `POST` to this path returns the cell's [`PublicKey`] as JSON.
-pub const PUBLIC_KEY_PATH: &str = "/admin/v1/public-key";
 /// On a call with the admin token, this header carries the [`PublicKey`] of the other cell in the transfer, in hex. It
 /// is ignored on a call with a ticket.
 pub const PEER_KEY_HEADER: &str = "x-bulkhead-peer-key";

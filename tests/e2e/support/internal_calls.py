@@ -8,6 +8,7 @@ from support.processes import http_request
 from support.tools import REPOSITORY
 
 TABLE = REPOSITORY / "crates/model/src/api/access/table.rs"
+CELL_API = REPOSITORY / "crates/model/src/api/cell.rs"
 MACHINE_CALL = {"x-bulkhead-machine": "1", "Content-Type": "application/json"}
 PATH_VALUES = {"{cell}": "c1", "{account}": "000000000001", "*": "accounts"}
 
@@ -29,7 +30,9 @@ class Rule:
 
 
 def read_rules():
-    text = TABLE.read_text()
+    cell_paths = re.findall('"/admin/v1/.*?"', CELL_API.read_text())
+    assert cell_paths
+    text = TABLE.read_text().replace("cell::PATHS", f"&[{', '.join(cell_paths)}]")
     everyone = re.search(r"const EVERYONE.*= &\[(.*)\]", text)[1]
     entries = re.findall(r"rule\(&\[([\w, ]*)\], &\[([\w, ]*)\], (\w+), &\[(.*?)\]\)", text.replace(" EVERYONE,", f" &[{everyone}],"), re.DOTALL)
     assert len(entries) == text.count("    rule(&[")

@@ -19,20 +19,23 @@ use axum::{
 };
 use bulkhead_model::{
     AccessKeyId, AccountId, CellId,
-    api::custom_keys::{ClaimKeyId, CustomKey, CustomKeyChange, DeclaredKeyStatus, KeyOutcome, SavedKey, SetKey},
+    api::{
+        cell::CUSTOM_KEYS,
+        custom_keys::{ClaimKeyId, CustomKey, CustomKeyChange, DeclaredKeyStatus, KeyOutcome, SavedKey, SetKey},
+    },
 };
 use http::StatusCode;
 
 pub async fn list(State(cx): State<Context>, Path(account): Path<String>) -> ApiResult<Vec<CustomKey>> {
     let (account, cell) = resolve_account_cell(&cx, &account).await?;
-    cx.cell_admin.custom_keys(&cell, account).await.map(Json).map_err(cell_error_to_http)
+    cx.cell_admin.get(&cell, CUSTOM_KEYS.with_ids(&account)).await.map(Json).map_err(cell_error_to_http)
 }
 
 /// Returns the custom keys of the root user. If the account has no claims, none of them can be in use, so the result
 /// is empty while its cell is down. An operator can then still list and disable the generated keys.
 pub async fn root_keys(cx: &Context, account: AccountId, cell: &CellId) -> Result<Vec<CustomKey>, HttpError> {
     let has_claims = !read::key_claims::of_account(&cx.directory.local_view(), account)?.is_empty();
-    let request = cx.cell_admin.custom_keys(cell, account);
+    let request = cx.cell_admin.get(cell, CUSTOM_KEYS.with_ids(&account));
     let mut keys = if has_claims {
         request.await.map_err(cell_error_to_http)?
     } else {

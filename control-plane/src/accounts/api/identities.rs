@@ -25,7 +25,10 @@ use bulkhead_api::{CreateUser, CreateUserKey};
 use bulkhead_model::{
     AccountId, CellId,
     api::{
-        cell::{AccessExplanation, CreatedUserKey, ExplainAccess, User, UserChange, UserChangeResult, UserKey},
+        cell::{
+            AccessExplanation, CreatedUserKey, EXPLAIN_ACCESS, ExplainAccess, USERS, User, UserChange,
+            UserChangeResult, UserKey,
+        },
         error::UNKNOWN_ERROR_CODE,
     },
 };
@@ -37,12 +40,12 @@ pub async fn explain_access(
     JsonBody(request): JsonBody<ExplainAccess>,
 ) -> ApiResult<AccessExplanation> {
     let (account, cell) = resolve_account_cell(&cx, &account).await?;
-    cx.cell_admin.explain_access(&cell, account, &request).await.map(Json).map_err(cell_error_to_http)
+    cx.cell_admin.call(&cell, EXPLAIN_ACCESS.with_ids(&account), &request).await.map(Json).map_err(cell_error_to_http)
 }
 
 pub async fn list_users(State(cx): State<Context>, Path(account): Path<String>) -> ApiResult<Vec<User>> {
     let (account, cell) = resolve_account_cell(&cx, &account).await?;
-    cx.cell_admin.users(&cell, account).await.map(Json).map_err(cell_error_to_http)
+    cx.cell_admin.get(&cell, USERS.with_ids(&account)).await.map(Json).map_err(cell_error_to_http)
 }
 
 pub async fn create_user(

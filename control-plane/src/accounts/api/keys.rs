@@ -25,7 +25,7 @@ use axum::{
 use bulkhead_api::{AccessKeyInfo, CreatedKey, KeyOwner};
 use bulkhead_model::{
     AccessKeyId, AccountId,
-    api::cell::{NewKey, PlaintextSecretKey},
+    api::cell::{CUSTOM_KEYS, NewKey, PlaintextSecretKey, USERS},
 };
 use http::StatusCode;
 
@@ -85,11 +85,11 @@ pub async fn find(State(cx): State<Context>, PathId(id): PathId<AccessKeyId>) ->
         Some(record) => (None, record.disabled),
         None => {
             let cell = &embedded_account_id.cell;
-            let listed_keys = cx.cell_admin.custom_keys(cell, account_id).await?;
+            let listed_keys = cx.cell_admin.get(cell, CUSTOM_KEYS.with_ids(&account_id)).await?;
             if let Some(key) = listed_keys.into_iter().find(|key| key.access_key_id == id || key.stored_id == id) {
                 (key.user, key.disabled)
             } else {
-                let users = cx.cell_admin.users(cell, account_id).await?;
+                let users = cx.cell_admin.get(cell, USERS.with_ids(&account_id)).await?;
                 let mut keys = users.iter().flat_map(|user| user.keys.iter().map(move |key| (user, key)));
                 let (user, key) = keys.find(|(_, key)| key.access_key_id == id).ok_or_else(not_found)?;
                 (Some(user.name.clone()), key.disabled)

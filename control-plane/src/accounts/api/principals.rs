@@ -10,8 +10,7 @@ use crate::{
     },
 };
 use axum::{Json, extract::State};
-use bulkhead_model::AccountId;
-use http::Method;
+use bulkhead_model::{AccountId, api::cell::PRINCIPAL_IDS};
 use std::collections::BTreeMap;
 
 pub async fn resolve_ids(
@@ -21,5 +20,5 @@ pub async fn resolve_ids(
 ) -> ApiResult<BTreeMap<String, String>> {
     cx.require_directory_not_on_hold().await?;
     let cell = read::account(&cx.directory.linearizable_view().await?, id)?.ok_or(Rejection::NoSuchAccount(id))?.cell;
-    Ok(Json(cx.cell_admin.call_account_api(&cell, id, (Method::POST, "principals"), Some(&arns)).await?))
+    Ok(Json(cx.cell_admin.call(&cell, PRINCIPAL_IDS.with_ids(&id), &arns).await?))
 }

@@ -16,7 +16,10 @@ use axum::extract::State;
 use bulkhead_api::Account;
 use bulkhead_model::{
     AccountId,
-    api::control_plane::{Reservation, ResourceAmounts},
+    api::{
+        cell::ACCOUNT_USAGE,
+        control_plane::{Reservation, ResourceAmounts},
+    },
 };
 
 /// Replaces an account's reservation if its cell has enough capacity. As with limits, the reservation is recorded
@@ -49,7 +52,7 @@ async fn usage_of_other_accounts(
         cx.cell_monitor.observe(&cx.cell_admin, &account.cell, &cell).await;
     }
 
-    let own_usage = cx.cell_admin.account_usage(&account.cell, id).await?;
+    let own_usage = cx.cell_admin.get(&account.cell, ACCOUNT_USAGE.with_ids(&id)).await?;
     let cell_total = cx.cell_monitor.used_capacity(&account.cell, &cell);
     let reserved = account.reserved;
     let own_bytes = own_usage.bytes.max(reserved.bytes);

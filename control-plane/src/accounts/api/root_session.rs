@@ -14,7 +14,10 @@ use crate::{
     s3::{Request, Signer, responses},
     secrets,
 };
-use bulkhead_model::{AccessKeyId, AccountId, CellId, api::cell::PlaintextSecretKey};
+use bulkhead_model::{
+    AccessKeyId, AccountId, CellId,
+    api::cell::{PUT_KEY, PlaintextSecretKey},
+};
 use bulkhead_service::client::Client;
 use bytes::Bytes;
 use serde::Deserialize;
@@ -64,7 +67,7 @@ impl TemporaryKey {
     ) {
         let Self { cx, cell, account, id } = self;
         let body = PlaintextSecretKey { secret_access_key: secret };
-        let creation = cx.cell_admin.put_key(&cell, account, &id, &body).await;
+        let creation = cx.cell_admin.call(&cell, PUT_KEY.with_ids(&account, &id), &body).await;
         let has_failed = creation.is_err();
         drop(created.send(creation));
         session_end.await.unwrap_or_default();

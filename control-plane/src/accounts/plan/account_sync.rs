@@ -14,7 +14,7 @@ use crate::{
 use bulkhead_model::{
     AccountId, CellId,
     api::{
-        cell::{AccountDocument, AccountVersions, NewKey},
+        cell::{AccountDocument, AccountVersions, NewKey, PUT_ACCOUNT},
         control_plane::AccountState,
     },
     tombstone::{DeletedResource, Tombstone},
@@ -54,7 +54,7 @@ pub async fn deliver_account_state(
         directory.add_tombstones(vec![tombstone(DeletedResource::Account)]).await?;
         confirmations = vec![Command::RemoveAccountRecord { account }];
     } else {
-        cell_admin.put_account(&record.cell, account, &document).await?;
+        cell_admin.call(&record.cell, PUT_ACCOUNT.with_ids(&account), &document).await?;
         directory
             .add_tombstones(
                 document.deleted_keys.iter().cloned().map(DeletedResource::AccessKey).map(tombstone).collect(),

@@ -14,7 +14,7 @@ use crate::{
 };
 use bulkhead_model::{
     AccountId,
-    api::cell::{ClaimOutcome, ResolveClaim},
+    api::cell::{ClaimOutcome, RESOLVE_CLAIM, ResolveClaim},
     tombstone::DeletedResource,
 };
 
@@ -27,7 +27,7 @@ pub async fn resolve(
     record: BucketRecord,
 ) -> Result<(), CellError> {
     let request = ResolveClaim { bucket: bucket.clone(), account: record.account, claim: record.claim };
-    let outcome = cell_admin.resolve_claim(&owner.cell, &request).await?;
+    let outcome = cell_admin.call(&owner.cell, RESOLVE_CLAIM, &request).await?;
     // Discard the response if the account has moved in the meantime (its epoch has changed), because its previous cell
     // no longer has its buckets.
     let current_owner =

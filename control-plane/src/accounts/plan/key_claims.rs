@@ -18,7 +18,13 @@ use crate::{
     },
     limits::{CONCURRENT_KEY_CLAIMS, KEY_CLAIMS_PER_ACCOUNT_MAX},
 };
-use bulkhead_model::{AccessKeyId, AccountId, CellId, api::custom_keys::CustomKeyChange};
+use bulkhead_model::{
+    AccessKeyId, AccountId, CellId,
+    api::{
+        cell::{CUSTOM_KEYS, SETTLE_KEY_CLAIMS},
+        custom_keys::CustomKeyChange,
+    },
+};
 use bulkhead_raft_store::{StateReader, StoreError};
 use bulkhead_service::env::Rng;
 use futures::future::try_join_all;
@@ -69,7 +75,8 @@ impl<'a> KeyClaims<'a> {
         }
 
         if let Some((claim, cell)) = other_claim {
-            let ids = self.cell_admin.settle_key_claims(&cell, claim.account, Some(id)).await?;
+            let ids =
+                self.cell_admin.call(&cell, SETTLE_KEY_CLAIMS.with_ids(&claim.account), &Some(id.clone())).await?;
             if ids.iter().any(|existing| existing.routing_id() == routing_id) {
                 return Ok(false);
             }
@@ -93,7 +100,7 @@ impl<'a> KeyClaims<'a> {
             self.read(|view| Ok((read::key_claims::of_account(view, account)?, read::account(view, account)?))).await?;
         let Some(record) = record.filter(|_| claims.len() >= KEY_CLAIMS_PER_ACCOUNT_MAX) else { return Ok(()) };
 
-        let ids = self.cell_admin.settle_key_claims(&record.cell, account, None).await?;
+        let ids = self.cell_admin.call(&record.cell, SETTLE_KEY_CLAIMS.with_ids(&account), &None).await?;
         let used_ids: BTreeSet<_> = ids.iter().map(AccessKeyId::routing_id).collect();
         claims.retain(|(routing_id, _)| !used_ids.contains(routing_id));
         for batch in claims.chunks(CONCURRENT_KEY_CLAIMS) {
@@ -114,7 +121,7 @@ impl<'a> KeyClaims<'a> {
     /// Fails if the directory or `cell` does not respond.
     pub async fn restore_for_account(&self, cell: &CellId, account: AccountId) -> Result<Vec<String>, CellError> {
         let mut keys = Vec::new();
-        for key in self.cell_admin.custom_keys(cell, account).await? {
+        for key in self.cell_admin.get(cell, CUSTOM_KEYS.with_ids(&account)).await? {
             keys.push(ExistingKey { cell: cell.clone(), account, id: key.access_key_id, disabled: key.disabled });
         }
         self.restore(keys).await

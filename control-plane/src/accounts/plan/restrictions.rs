@@ -11,6 +11,7 @@ use crate::{
 };
 use bulkhead_model::{
     AccountId, CellId, Epoch, Timestamp,
+    api::cell::{LATEST_RECOVERY, MERGE_RESTRICTIONS, RESTRICTIONS},
     restrictions::{Restriction, RestrictionState, Restrictions},
     tombstone::{DeletedResource, Tombstone},
 };
@@ -98,10 +99,10 @@ pub async fn synchronize(
     account: AccountId,
     current_cell: &CellId,
 ) -> Result<(), CellError> {
-    let reported_restrictions = cell_admin.restrictions(current_cell, account).await?;
+    let reported_restrictions = cell_admin.get(current_cell, RESTRICTIONS.with_ids(&account)).await?;
     let merged = merge_into_directory(directory, account, Some(current_cell), &reported_restrictions).await?;
     if merged != reported_restrictions {
-        cell_admin.merge_restrictions(current_cell, account, &merged).await?;
+        cell_admin.call(current_cell, MERGE_RESTRICTIONS.with_ids(&account), &merged).await?;
     }
     Ok(())
 }
@@ -136,14 +137,14 @@ pub async fn import_from_cell(
     cell: &CellId,
     is_deposed: bool,
 ) -> Result<(), CellError> {
-    let reported_restrictions = cell_admin.restrictions(cell, account).await?;
+    let reported_restrictions = cell_admin.get(cell, RESTRICTIONS.with_ids(&account)).await?;
     let merged = merge_into_directory(directory, account, Some(cell), &reported_restrictions).await?;
     let record = read::account(&directory.linearizable_view().await?, account).map_err(DirectoryError::from)?;
     if let Some(record) = record.filter(|record| record.cell != *cell && !merged.is_empty()) {
-        cell_admin.merge_restrictions(&record.cell, account, &merged).await?;
+        cell_admin.call(&record.cell, MERGE_RESTRICTIONS.with_ids(&account), &merged).await?;
         // Check that the account's cell has stored them, which it cannot do during a move. If
         // it has not, skip the acknowledgement below, so that `cell` reports them again later.
-        let current_cell_restrictions = cell_admin.restrictions(&record.cell, account).await?;
+        let current_cell_restrictions = cell_admin.get(&record.cell, RESTRICTIONS.with_ids(&account)).await?;
         if !merged.newer_than(&current_cell_restrictions).is_empty() {
             return Ok(());
         }
@@ -152,12 +153,12 @@ pub async fn import_from_cell(
         // data. Send the evicted entries separately.
         let evicted_restrictions = evicted_restrictions(&reported_restrictions, &current_cell_restrictions, is_deposed);
         if !evicted_restrictions.is_empty() {
-            cell_admin.merge_restrictions(&record.cell, account, &evicted_restrictions).await?;
+            cell_admin.call(&record.cell, MERGE_RESTRICTIONS.with_ids(&account), &evicted_restrictions).await?;
         }
     }
 
     // Sending the merged set back acknowledges to `cell` that the directory has stored its restrictions.
-    cell_admin.merge_restrictions(cell, account, &merged).await
+    cell_admin.call(cell, MERGE_RESTRICTIONS.with_ids(&account), &merged).await
 }
 
 /// Prepares to restore objects from the bucket `source` into `destination`. The backed-up objects may have outdated
@@ -170,7 +171,7 @@ pub async fn extend_tag_restrictions(
     destination: &str,
 ) -> Result<(), CellError> {
     let mut entries = Restrictions::default();
-    for restriction in cx.cell_admin.restrictions(current_cell, account).await?.imposed() {
+    for restriction in cx.cell_admin.get(current_cell, RESTRICTIONS.with_ids(&account)).await?.imposed() {
         if let Restriction::ChangedObjectTags { bucket, epoch } = restriction
             && bucket == source
         {
@@ -237,7 +238,7 @@ pub async fn record_writes_saved(
 
     // Keep the loss recorded if the deposed cell has been recovered from an older index. The cell may then have lost
     // writes that it had already sent to another copy of the account.
-    if updated != stored && cell_admin.latest_recovery(deposed_cell).await?.is_none() {
+    if updated != stored && cell_admin.get(deposed_cell, LATEST_RECOVERY).await?.is_none() {
         merge_into_directory(directory, account, None, &updated).await?;
     }
     Ok(())

@@ -2,7 +2,10 @@
 
 use crate::{context::Context, limits::ENDPOINT_LOOKUP_TIMEOUT};
 use bulkhead_api::CellNode;
-use bulkhead_model::{AccountId, CellId, api::endpoint::EndpointStatus};
+use bulkhead_model::{
+    AccountId, CellId,
+    api::endpoint::{ENDPOINT_STATUS, EndpointStatus},
+};
 use futures::future::join_all;
 use tokio::time::timeout;
 
@@ -17,8 +20,9 @@ pub async fn for_account(cx: &Context, account: AccountId, cell: &CellId) -> Vec
     let record = cx.directory.local_cell(cell);
     let record = record.inspect_err(|error| tracing::warn!(%cell, %error, "cannot look up the cell's endpoint"));
     let nodes = record.ok().flatten().map(|record| record.nodes).unwrap_or_default();
-    let query_node =
-        async |node: &CellNode| timeout(ENDPOINT_LOOKUP_TIMEOUT, cx.cell_admin.endpoint_status(cell, node.admin)).await;
+    let query_node = async |node: &CellNode| {
+        timeout(ENDPOINT_LOOKUP_TIMEOUT, cx.cell_admin.get_from_node(cell, node.admin, ENDPOINT_STATUS)).await
+    };
     let responses = join_all(nodes.iter().map(query_node)).await;
     let statuses = responses.into_iter().filter_map(|response| response.ok()?.ok()).collect();
     let dns_name = cx.dns_config.as_ref().filter(|dns| dns.has_name_servers()).map(|dns| dns.account_dns_name(account));

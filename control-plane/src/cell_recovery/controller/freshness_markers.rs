@@ -12,7 +12,10 @@ use crate::{
     directory::{DirectoryError, read, rules::cell},
     limits::FRESHNESS_MARKER_INTERVAL_PER_CELL,
 };
-use bulkhead_model::{CellId, Timestamp, api::cell::FreshnessMarker};
+use bulkhead_model::{
+    CellId, Timestamp,
+    api::cell::{FreshnessMarker, WRITE_FRESHNESS_MARKER},
+};
 use futures::{FutureExt as _, TryFutureExt as _};
 use std::{collections::BTreeMap, sync::Arc};
 use tokio::time::Instant;
@@ -112,7 +115,7 @@ pub(super) async fn write_freshness_marker(cx: &Context, cell: &CellId) -> Resul
         read::last_freshness_marker_at(&cx.directory.local_view(), cell).map_err(DirectoryError::from)?;
     let at = cx.env.clock.wall_time().max(Timestamp(previous_marker_at.0 + 1));
 
-    cx.cell_admin.write_freshness_marker(cell, &FreshnessMarker { previous: previous_marker_at, at }).await?;
+    cx.cell_admin.call(cell, WRITE_FRESHNESS_MARKER, &FreshnessMarker { previous: previous_marker_at, at }).await?;
     cx.directory.propose(RecordFreshnessMarker { cell: cell.clone(), created, at }).await?;
     Ok(())
 }

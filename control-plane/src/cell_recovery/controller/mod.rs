@@ -19,7 +19,7 @@ use crate::{
 };
 use bulkhead_model::{
     CellId, NodeId,
-    api::cell::{IndexRecovery, UncheckedAccount},
+    api::cell::{FINISH_RECOVERY, IndexRecovery, MARK_ACCOUNT_CHECKED, UncheckedAccount},
 };
 use bulkhead_service::jobs::Job;
 use futures::{FutureExt as _, StreamExt as _, stream};
@@ -102,7 +102,7 @@ async fn check_accounts(cx: &Context, cell: &CellId, recovery: &IndexRecovery) -
     let results: Vec<_> = checks.buffer_unordered(CONCURRENT_ACCOUNT_CHECKS).collect().await;
     if !results.into_iter().collect::<Result<Vec<_>, _>>()?.contains(&false) {
         freshness_markers::write_freshness_marker(cx, cell).await?;
-        cx.cell_admin.finish_recovery(cell).await?;
+        cx.cell_admin.call(cell, FINISH_RECOVERY, &()).await?;
     }
     Ok(())
 }
@@ -138,6 +138,6 @@ async fn check_account(
         }
     }
 
-    cx.cell_admin.mark_checked_after_recovery(cell, unchecked_account.account).await?;
+    cx.cell_admin.call(cell, MARK_ACCOUNT_CHECKED.with_ids(&unchecked_account.account), &()).await?;
     Ok(true)
 }

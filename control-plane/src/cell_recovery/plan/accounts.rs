@@ -22,7 +22,7 @@ use crate::{
 };
 use bulkhead_model::{
     AccountId, CellId, Epoch,
-    api::cell::{IndexRecovery, UncheckedAccount},
+    api::cell::{IndexRecovery, RESUME_RECOVERED_ACCOUNT, UncheckedAccount},
 };
 use bulkhead_raft_store::{StateReader, StoreError};
 use bulkhead_transfer::{
@@ -328,7 +328,7 @@ pub async fn keep_as_stale_copy(
     let copy = read::moves::account_copy(&cx.directory.linearizable_view().await?, account, cell)?;
     if let Some(copy) = copy {
         let cell = cell.clone();
-        let last_error = Some("its cell was recovered from an older index".to_owned());
+        let last_error = Some("its cell was recovered from an older index".into());
         if let Some(phase) = copy.standby_phase() {
             let expected = (copy.start_epoch, phase);
             let command = StandbyCommand::RecordStandbyState {
@@ -426,7 +426,7 @@ pub async fn return_to_service(
 
     let last_claim = read::meta(&view)?.last_claim;
     drop(view);
-    cx.cell_admin.resume_account_after_recovery(cell, account, &document).await?;
+    cx.cell_admin.call(cell, RESUME_RECOVERED_ACCOUNT.with_ids(&account), &document).await?;
 
     let inventory = cell_client.call(&Call::GetInventory).await?;
     buckets_and_keys::import_into_directory(cx, cell, &inventory).await?;

@@ -12,6 +12,7 @@ use crate::{
 use bulkhead_api::CellNode;
 use bulkhead_model::{
     CellId,
+    api::cell::{EXPEL_NODES, LOCAL_RESTRICTIONS},
     restrictions::{Restriction, Restrictions},
 };
 
@@ -47,7 +48,7 @@ pub async fn notify_expelled_nodes(
         let is_expelled = restrictions.is_expelled(cell, node.node)
             || report.latest_recovery().is_some_and(|recovery| recovery.expelled.contains(&node.node));
         if is_expelled && report.status_of(node.node).is_some_and(|status| !status.must_be_replaced) {
-            cx.cell_admin.expel_nodes(cell, node.admin, &[node.node]).await?;
+            cx.cell_admin.call_node(cell, node.admin, EXPEL_NODES, &vec![node.node]).await?;
         }
     }
 
@@ -58,7 +59,10 @@ pub async fn notify_expelled_nodes(
 pub async fn import_restrictions(cx: &Context, cell: &CellId, node: &CellNode) -> Result<(), CellError> {
     let mut after = None;
     loop {
-        let page = cx.cell_admin.restrictions_on_node(cell, node.admin, after).await?;
+        let page = cx
+            .cell_admin
+            .get_from_node(cell, node.admin, LOCAL_RESTRICTIONS.without_ids().with_query("after", after))
+            .await?;
         let Some(last) = page.last() else { return Ok(()) };
         after = Some(last.account);
 

@@ -5,7 +5,7 @@ use crate::{cell_client::CellError, context::Context, directory::record::Cell, h
 use bulkhead_api::{CellNode, CellRecoveryPlan};
 use bulkhead_model::{
     CellId, NodeId,
-    api::cell::{IndexCopyStatus, Member, NodeStatus, RecoverIndex},
+    api::cell::{EXPEL_NODES, INDEX_COPY_STATUS, IndexCopyStatus, Member, NodeStatus, RECOVER_INDEX, RecoverIndex},
 };
 use futures::future::try_join_all;
 use std::collections::BTreeSet;
@@ -53,7 +53,7 @@ async fn query_survivor(cx: &Context, id: &CellId, node: &CellNode) -> Result<Op
         }
     };
 
-    let index = cx.cell_admin.index_copy_status(id, node.admin).await?;
+    let index = cx.cell_admin.get_from_node(id, node.admin, INDEX_COPY_STATUS).await?;
     Ok(index.last_log_id.is_some().then(|| Survivor { node: node.clone(), status, index }))
 }
 
@@ -123,7 +123,7 @@ impl<'a> SurvivorSurvey<'a> {
     pub async fn recover(self, cx: &Context, expelled: Vec<NodeId>) -> Result<(), HttpError> {
         let id = self.id;
         for survivor in &self.survivors {
-            cx.cell_admin.expel_nodes(id, survivor.node.admin, &expelled).await?;
+            cx.cell_admin.call_node(id, survivor.node.admin, EXPEL_NODES, &expelled).await?;
         }
 
         // Query the nodes again. Until the calls above, an expelled node could still append to the survivors' Raft
@@ -138,7 +138,7 @@ impl<'a> SurvivorSurvey<'a> {
         let term = new_survey.survivors.iter().map(|survivor| survivor.status.term + 1).max().unwrap_or_default();
         let request =
             RecoverIndex { term, members: new_survey.members(&source.status), expelled, at: cx.env.clock.wall_time() };
-        Ok(cx.cell_admin.recover_index(id, source.node.admin, &request).await?)
+        Ok(cx.cell_admin.call_node(id, source.node.admin, RECOVER_INDEX, &request).await?)
     }
 
     /// Returns the members of the recovered Raft group, one for each slot of the cell. If the new node of a replacement

@@ -23,7 +23,7 @@ use axum::{
 use bulkhead_api::CellNode;
 use bulkhead_model::{
     CellId,
-    api::cell::{AddDisk, NodeDisk, NodeDiskState, RemoveDisk, ReplaceDisk},
+    api::cell::{ADD_DISK, AddDisk, NodeDisk, NodeDiskState, REMOVE_DISK, REPLACE_DISK, RemoveDisk, ReplaceDisk},
 };
 
 type NodePath = Path<(String, u64)>;
@@ -34,7 +34,8 @@ pub async fn add(
     JsonBody(request): JsonBody<AddDisk>,
 ) -> ApiResult<NodeDisk> {
     let target_node = TargetNode::find(cx, path).await?;
-    let result = target_node.cx.cell_admin.add_disk(&target_node.cell, target_node.node.admin, &request).await;
+    let result =
+        target_node.cx.cell_admin.call_node(&target_node.cell, target_node.node.admin, ADD_DISK, &request).await;
     target_node.audit_and_convert_result("AddDisk", &request.path, result).await.map(Json)
 }
 
@@ -106,7 +107,7 @@ impl TargetNode {
     }
 
     async fn replace(&self, request: &ReplaceDisk, is_lost: bool) -> Result<NodeDisk, HttpError> {
-        let send_request = || self.cx.cell_admin.replace_disk(&self.cell, self.node.admin, request);
+        let send_request = || self.cx.cell_admin.call_node(&self.cell, self.node.admin, REPLACE_DISK, request);
         let result = self.take_disk_out_of_use(&request.disk, DiskChange::Replacement, is_lost, send_request).await?;
         let disk_description =
             format!("{} with {}", request.disk, request.new_mount_point.as_deref().unwrap_or("a new disk"));
@@ -119,7 +120,7 @@ impl TargetNode {
     }
 
     async fn remove(&self, request: &RemoveDisk, is_lost: bool) -> Result<NodeDisk, HttpError> {
-        let send_request = || self.cx.cell_admin.remove_disk(&self.cell, self.node.admin, request);
+        let send_request = || self.cx.cell_admin.call_node(&self.cell, self.node.admin, REMOVE_DISK, request);
         let result = self.take_disk_out_of_use(&request.disk, DiskChange::Removal, is_lost, send_request).await?;
         self.audit_and_convert_result(if is_lost { "RemoveLostDisk" } else { "RemoveDisk" }, &request.disk, result)
             .await

@@ -5,11 +5,14 @@ use crate::{
     http::{error::ApiResult, extract::PathId},
 };
 use axum::{Json, extract::State};
-use bulkhead_model::{CellId, api::cell::CellLifecycle};
+use bulkhead_model::{
+    CellId,
+    api::cell::{CellLifecycle, LIFECYCLE_RESULTS},
+};
 
 pub async fn show(State(cx): State<Context>, PathId(id): PathId<CellId>) -> ApiResult<CellLifecycle> {
     super::read_cell_record(&cx, &id).await?;
-    Ok(Json(cx.cell_admin.lifecycle_rule_results(&id).await?))
+    Ok(Json(cx.cell_admin.get(&id, LIFECYCLE_RESULTS).await?))
 }
 
 #[cfg(test)]

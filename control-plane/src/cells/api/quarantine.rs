@@ -14,7 +14,7 @@ use axum::{
     extract::{Path, State},
 };
 use bulkhead_api::NodeQuarantine;
-use bulkhead_model::CellId;
+use bulkhead_model::{CellId, api::cell::LIFT_QUARANTINE};
 use http::StatusCode;
 
 pub async fn list(State(cx): State<Context>, PathId(id): PathId<CellId>) -> ApiResult<Vec<NodeQuarantine>> {
@@ -33,7 +33,8 @@ pub async fn lift(
     }
 
     let nodes = super::read_cell_record(&cx, &id).await?.nodes;
-    let requests = nodes.iter().map(|node| cx.cell_admin.lift_quarantine(&id, node.admin, &shape));
+    let requests =
+        nodes.iter().map(|node| cx.cell_admin.call_node(&id, node.admin, LIFT_QUARANTINE.with_ids(&shape), &()));
     let results = futures::future::join_all(requests).await;
     if results.iter().any(Result::is_ok) {
         return Ok(StatusCode::NO_CONTENT);

@@ -26,6 +26,7 @@ use crate::{
         Directory, DirectoryError,
         command::{Command, Rejection},
         read,
+        reason::{Reason, ReasonKind},
         record::{Cell, disaster_recovery::UnsentWritesState},
         rules::cell,
     },
@@ -36,12 +37,13 @@ use crate::{
         local::LocalProvisioner,
         nodes::{CellRef, Progress},
     },
+    upgrade,
 };
 use bulkhead_api::{CellNode, CellState};
 use bulkhead_hosting::files::to_toml;
 use bulkhead_model::{
     CellId, Timestamp,
-    api::cell::{FormRaftGroup, Member, StoredAccount},
+    api::cell::{FORM_RAFT_GROUP, FormRaftGroup, Member, STORED_ACCOUNTS, StoredAccount},
 };
 use bulkhead_service::{Env, fail_point::FailPoint, jobs::Job};
 use futures::{FutureExt as _, future::join_all};
@@ -229,9 +231,9 @@ impl CellController {
 
         let failure = failure.map(|error| error.to_string());
         let message = self.failures.lock().record_pass(id, failure.as_deref());
-        let Some(description) = message else { return };
-        if let Err(error) = self.record_progress_once(cell, &description).await {
-            tracing::warn!(cell = %id, %error, step = description, "failed to record a step in the cell's operation");
+        let Some(step) = message else { return };
+        if let Err(error) = self.record_step_once(cell, step.clone()).await {
+            tracing::warn!(cell = %id, %error, step = step.text, "failed to record a step in the cell's operation");
         }
     }
 
@@ -345,7 +347,7 @@ impl CellController {
         let note = format!("certification started with profile {profile}");
         tracing::info!(cell = %id, is_first = is_first_certification, note);
         FailPoint::CellStepExecuted.hit();
-        self.record_progress(cell, note).await?;
+        self.record_step(cell, Reason::new(ReasonKind::Other, note)).await?;
         FailPoint::CellStepRecorded.hit();
         Ok(())
     }
@@ -466,7 +468,7 @@ impl CellController {
 
             let accounts = self
                 .cell_admin
-                .accounts_on_node(id, node.admin)
+                .get_from_node(id, node.admin, STORED_ACCOUNTS)
                 .await
                 .and_then(|accounts| self.exclude_expendable(id, accounts));
 
@@ -513,21 +515,23 @@ impl CellController {
     /// Adds a progress message to the cell's operation record unless it is already the last one, so that a step that
     /// spans several passes appears once.
     pub(super) async fn record_progress_once(&self, cell: &Cell, description: &str) -> Result<(), DirectoryError> {
-        let Some(operation) = cell.last_operation_id else { return Ok(()) };
-        let record = read::operation(&self.directory.local_view(), operation)?;
-        if record.is_some_and(|record| record.steps.last().is_some_and(|last| last.description == description)) {
-            return Ok(());
-        }
-        self.record_progress(cell, description.to_owned()).await
+        self.record_step_once(cell, Reason::new(ReasonKind::Other, description)).await
     }
 
-    async fn record_progress(&self, cell: &Cell, description: String) -> Result<(), DirectoryError> {
+    async fn record_step_once(&self, cell: &Cell, step: Reason) -> Result<(), DirectoryError> {
+        let Some(operation) = cell.last_operation_id else { return Ok(()) };
+        let record = read::operation(&self.directory.local_view(), operation)?;
+        if record.is_some_and(|record| record.steps.last().is_some_and(|last| last.description == step.text)) {
+            return Ok(());
+        }
+        self.record_step(cell, step).await
+    }
+
+    async fn record_step(&self, cell: &Cell, step: Reason) -> Result<(), DirectoryError> {
         let Some(operation) = cell.last_operation_id else { return Ok(()) };
         let state = bulkhead_api::OperationState::Running;
-        self.directory
-            .propose(Command::RecordOperationProgress { operation, step: Some(description), state })
-            .await
-            .map(|_| ())
+        let step = Some(upgrade::storable_reason(&self.directory, step));
+        self.directory.propose(Command::RecordOperationProgress { operation, step, state }).await.map(|_| ())
     }
 
     /// Returns the cell that may run its certification load test now. Only one test runs on this machine at a time, so
@@ -599,7 +603,7 @@ impl CellController {
             let leader = self.cell_admin.node_status(id, target_node.admin).await?.leader;
             target_node = cell.nodes.iter().find(|node| Some(node.node) == leader).unwrap_or(target_node);
         }
-        Ok(self.cell_admin.form_raft_group(id, target_node.admin, &body).await?)
+        Ok(self.cell_admin.call_node(id, target_node.admin, FORM_RAFT_GROUP, &body).await?)
     }
 }
 

@@ -4,15 +4,20 @@
 use super::{CellController, StepError};
 use crate::{
     cells::rules::replacement::{ReplacementAction, ReplacementObservation},
-    directory::{DirectoryError, command::Command, read, record::Cell},
+    directory::{
+        DirectoryError,
+        command::Command,
+        read,
+        reason::{Reason, ReasonKind},
+        record::Cell,
+    },
     limits::STALL_REPORT_AFTER,
     provision::nodes::{CellRef, Progress},
 };
 use bulkhead_api::{CellNode, NodeReplacement, OperationState, ReplaceStep};
 use bulkhead_model::{
     CellId, NodeId,
-    api::cell::{Member, NodeStatus, ScrubRequest, SetMembers},
-    error_text::{BLOCKED_STEP_PREFIX, VERIFYING_STEP_PREFIX},
+    api::cell::{ADD_LEARNER, Member, NodeStatus, SCRUB, SET_VOTERS, ScrubRequest, SetMembers},
 };
 use futures::future::join_all;
 
@@ -123,7 +128,8 @@ impl CellController {
     /// Asks the nodes to verify their chunks before `new_node` takes over. Returns the nodes that have finished.
     async fn request_scrubs(&self, id: &CellId, nodes: &[&CellNode], new_node: NodeId) -> Vec<NodeId> {
         let request = ScrubRequest { new_node };
-        let responses = join_all(nodes.iter().map(|node| self.cell_admin.scrub(id, node.admin, &request))).await;
+        let responses =
+            join_all(nodes.iter().map(|node| self.cell_admin.call_node(id, node.admin, SCRUB, &request))).await;
         let mut scrubbed_nodes = Vec::new();
         for (node, response) in nodes.iter().zip(responses) {
             match response {
@@ -209,15 +215,15 @@ impl CellController {
                 if replacement.step_entered_at.plus(STALL_REPORT_AFTER) <= self.env.clock.wall_time()
                     && let Some(message) = waiting_message(id, observation.old, &action)
                 {
-                    self.record_progress_once(cell, &message).await?;
+                    self.record_step_once(cell, message).await?;
                 }
             }
             ReplacementAction::AddLearner { leader } => {
                 let member = Member { node: new_node.node, az: new_node.az.clone(), peer_address: new_node.peer };
-                self.cell_admin.add_learner(id, admin_address(leader), &member).await?;
+                self.cell_admin.call_node(id, admin_address(leader), ADD_LEARNER, &member).await?;
             }
             ReplacementAction::SetMembers { leader, members } => {
-                self.cell_admin.set_voters(id, admin_address(leader), &SetMembers { members }).await?;
+                self.cell_admin.call_node(id, admin_address(leader), SET_VOTERS, &SetMembers { members }).await?;
             }
             ReplacementAction::StopOldNode => {
                 self.provisioner.node_provisioner.retire_node(CellRef { id, record: cell }, replacement.old).await?
@@ -243,11 +249,14 @@ impl CellController {
                 if let Some(operation) = cell.last_operation_id.filter(|_| !down_nodes.is_empty()) {
                     // List the nodes that are still down. Otherwise the operation's final message would suggest that
                     // the cell is fully healthy.
-                    let step = Some(format!(
-                        "node {id}-{} has all its chunks; still down: {}",
-                        new_node.node,
-                        format_nodes(id, &down_nodes)
-                    ));
+                    let step = Some(
+                        format!(
+                            "node {id}-{} has all its chunks; still down: {}",
+                            new_node.node,
+                            format_nodes(id, &down_nodes)
+                        )
+                        .into(),
+                    );
 
                     let state = OperationState::Succeeded;
                     self.directory.propose(Command::RecordOperationProgress { operation, step, state }).await?;
@@ -268,32 +277,42 @@ impl CellController {
 }
 
 /// Returns the message that tells an operator why the replacement of `old_node` is waiting.
-fn waiting_message(id: &CellId, old_node: NodeId, action: &ReplacementAction) -> Option<String> {
-    let declare_lost_hint = |node: NodeId| format!("run: bulkhead node replace {id}-{node} --lost");
+fn waiting_message(id: &CellId, old_node: NodeId, action: &ReplacementAction) -> Option<Reason> {
+    let message = |kind, advice: String, lost_node: NodeId| {
+        Some(Reason::new(kind, format!("{advice}, run: bulkhead node replace {id}-{lost_node} --lost")))
+    };
     match action {
-        ReplacementAction::WaitForDownNodes(down_nodes) => Some(format!(
-            "{BLOCKED_STEP_PREFIX} without {}, which may be needed for a majority or hold the last copy of a chunk. \
-             Start each node, or if its data is lost, {}",
-            format_nodes(id, down_nodes),
-            declare_lost_hint(down_nodes[0])
-        )),
-        ReplacementAction::WaitForScrub => Some(format!(
-            "{VERIFYING_STEP_PREFIX} (see `bulkhead cell jobs {id}`). To rebuild at once if the old node's data is \
-             lost, {}",
-            declare_lost_hint(old_node)
-        )),
-        ReplacementAction::WaitForShards => Some(format!(
-            "{BLOCKED_STEP_PREFIX} because other nodes are down or lack shards, so those on node {id}-{old_node} may \
-             be needed. Start stopped nodes, return disks to service, and wait for repair (see `bulkhead health`). To \
-             give up the node's shards, {}",
-            declare_lost_hint(old_node)
-        )),
-        ReplacementAction::KeepOldNodeData => Some(format!(
-            "{BLOCKED_STEP_PREFIX} because some chunks cannot be rebuilt, and the disks of node {id}-{old_node} may \
-             hold their shards. Overwrite or delete the versions that `bulkhead cell damaged {id}` lists. To finish \
-             anyway and give up the node's data, {}",
-            declare_lost_hint(old_node)
-        )),
+        ReplacementAction::WaitForDownNodes(down_nodes) => {
+            let advice = format!(
+                "cannot go on without {}, which may be needed for a majority or hold the last copy of a chunk. Start \
+                 each node, or if its data is lost",
+                format_nodes(id, down_nodes)
+            );
+            message(ReasonKind::Blocked, advice, down_nodes[0])
+        }
+        ReplacementAction::WaitForScrub => {
+            let advice = format!(
+                "waits for the other nodes to verify their shards (see `bulkhead cell jobs {id}`). To rebuild at once \
+                 if the old node's data is lost"
+            );
+            message(ReasonKind::Other, advice, old_node)
+        }
+        ReplacementAction::WaitForShards => {
+            let advice = format!(
+                "cannot go on because other nodes are down or lack shards, so those on node {id}-{old_node} may be \
+                 needed. Start stopped nodes, return disks to service, and wait for repair (see `bulkhead health`). To \
+                 give up the node's shards"
+            );
+            message(ReasonKind::Blocked, advice, old_node)
+        }
+        ReplacementAction::KeepOldNodeData => {
+            let advice = format!(
+                "cannot go on because some chunks cannot be rebuilt, and the disks of node {id}-{old_node} may hold \
+                 their shards. Overwrite or delete the versions that `bulkhead cell damaged {id}` lists. To finish \
+                 anyway and give up the node's data"
+            );
+            message(ReasonKind::Blocked, advice, old_node)
+        }
         ReplacementAction::Wait(_)
         | ReplacementAction::AddLearner { .. }
         | ReplacementAction::SetMembers { .. }

@@ -11,7 +11,10 @@ use crate::{
 };
 use axum::{Json, extract::State};
 use bulkhead_api::slo::{AccountSlo, CellSlo, ErrorBudget, SloReport};
-use bulkhead_model::{AccountId, CellId, Timestamp, api::usage::UsageRequest};
+use bulkhead_model::{
+    AccountId, CellId, Timestamp,
+    api::{cell::USAGE_HISTORY, usage::UsageRequest},
+};
 use bulkhead_raft_store::{StateReader, StoreError};
 use std::collections::{BTreeMap, btree_map::Entry};
 
@@ -35,7 +38,7 @@ pub async fn get_account_slo(State(cx): State<Context>, PathId(id): PathId<Accou
     let next_hour = Timestamp((now.0 + 1).next_multiple_of(3_600_000));
     let usage = cx
         .cell_admin
-        .account_usage_history(&record.cell, id, &UsageRequest { period_bounds: vec![from, next_hour] })
+        .call(&record.cell, USAGE_HISTORY.with_ids(&id), &UsageRequest { period_bounds: vec![from, next_hour] })
         .await?;
     let traffic = usage.totals_by_period().first().map(|period| period.traffic).unwrap_or_default();
     let availability = ErrorBudget::new(allowed_failures_per_million, traffic.requests(), traffic.server_errors);

@@ -15,7 +15,10 @@ use axum::{
 };
 use bulkhead_model::{
     AccountId, CellId, Timestamp,
-    api::usage::{Granularity, UsageReport, UsageRequest},
+    api::{
+        cell::{USAGE_HISTORY, USAGE_HISTORY_PAGE},
+        usage::{Granularity, UsageReport, UsageRequest},
+    },
 };
 use serde::Deserialize;
 
@@ -55,7 +58,7 @@ pub async fn get_account_usage(
     let request = query.to_request(now)?;
     let record = read::account(&cx.directory.linearizable_view().await?, id)?;
     let record = record.ok_or(Rejection::NoSuchAccount(id))?;
-    let usage = cx.cell_admin.account_usage_history(&record.cell, id, &request).await?;
+    let usage = cx.cell_admin.call(&record.cell, USAGE_HISTORY.with_ids(&id), &request).await?;
     Ok(Json(UsageReport { final_until: final_until(now), accounts: vec![usage] }))
 }
 
@@ -69,7 +72,8 @@ pub async fn get_cell_usage(
     let request = query.to_request(now)?;
     let record = read::cell(&cx.directory.linearizable_view().await?, &id)?;
     record.ok_or_else(|| Rejection::NoSuchCell(id.clone()))?;
-    let accounts = cx.cell_admin.usage_history_page(&id, query.after, &request).await?;
+    let accounts =
+        cx.cell_admin.call(&id, USAGE_HISTORY_PAGE.without_ids().with_query("after", query.after), &request).await?;
     Ok(Json(UsageReport { final_until: final_until(now), accounts }))
 }
 

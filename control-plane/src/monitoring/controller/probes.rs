@@ -24,7 +24,9 @@ use crate::{
     s3::{Signer, responses},
 };
 use bulkhead_api::health::{HealthReport, Problem, ProblemKind};
-use bulkhead_model::{CellId, certification::Slo, error_text::ProblemSubject, probe, request_stats};
+use bulkhead_model::{
+    CellId, api::cell::PROBE_ACCOUNT_KEY, certification::Slo, error_text::ProblemSubject, probe, request_stats,
+};
 use bulkhead_service::client::Client;
 use bytes::Bytes;
 use futures::future::{BoxFuture, join, join_all};
@@ -222,7 +224,8 @@ impl Prober {
             return Ok(signer.clone());
         }
 
-        let secret_access_key = self.cx.cell_admin.probe_account_key(&self.cell).await?.secret_access_key;
+        let secret_access_key =
+            self.cx.cell_admin.call_concurrently(&self.cell, PROBE_ACCOUNT_KEY, &()).await?.secret_access_key;
         self.signer_revision = revision;
         Ok(self.signer.insert(Signer::for_probe_account(secret_access_key)).clone())
     }

@@ -29,6 +29,7 @@ use crate::{
 use bulkhead_api::CellState;
 use bulkhead_model::{
     CellId, ClaimId,
+    api::cell::STORED_CONFIGURATION,
     inventory::InventoryDigest,
     tombstone::{DeletedResource, Tombstone},
 };
@@ -235,7 +236,7 @@ impl DirectoryReconciler {
         }
 
         report.copies = self.cell_admin.stored_copies(cell).await?;
-        report.configuration = self.cell_admin.stored_configuration(cell).await?;
+        report.configuration = self.cell_admin.get(cell, STORED_CONFIGURATION).await?;
 
         // Fetch the digest again to detect a change. An account copy that started serving between the listing of
         // accounts and the listing of copies is in neither list, and would appear to have been deleted.

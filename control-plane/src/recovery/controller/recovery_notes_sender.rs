@@ -13,7 +13,10 @@ use crate::{
     recovery::plan::recovery_notes::RecoveryNotes,
 };
 use bulkhead_api::CellState;
-use bulkhead_model::{CellId, FleetId, Timestamp};
+use bulkhead_model::{
+    CellId, FleetId, Timestamp,
+    api::cell::{JOIN_FLEET, JoinFleet, PUT_RECOVERY_NOTES, STORED_CONFIGURATION},
+};
 use futures::FutureExt as _;
 use http::StatusCode;
 use parking_lot::Mutex;
@@ -84,10 +87,10 @@ impl RecoveryNotesSender {
     }
 
     async fn send_restrictions(&self, cell: &CellId) -> Result<(), CellError> {
-        let stored_notes = self.cx.cell_admin.stored_configuration(cell).await?.recovery_notes_text;
+        let stored_notes = self.cx.cell_admin.get(cell, STORED_CONFIGURATION).await?.recovery_notes_text;
         match self.recovery_notes.add_restrictions_to(stored_notes.as_deref()) {
             Ok(text) if stored_notes.as_ref() != Some(&text) => {
-                self.cx.cell_admin.put_fleet_recovery_notes(cell, &text).await?
+                self.cx.cell_admin.call(cell, PUT_RECOVERY_NOTES, &text).await?
             }
             Ok(_) => {}
             Err(error) => tracing::warn!(%cell, %error, "cannot parse the cell's recovery notes"),
@@ -150,11 +153,11 @@ async fn send_fleet_id_and_notes(
     recovery_notes: &str,
 ) -> (bool, Result<(), CellError>) {
     if let Some(fleet) = fleet
-        && let Err(error) = cell_admin.join_fleet(cell, fleet).await
+        && let Err(error) = cell_admin.call_concurrently(cell, JOIN_FLEET, &JoinFleet { fleet }).await
     {
         return (false, Err(error));
     }
-    (true, cell_admin.put_fleet_recovery_notes(cell, recovery_notes).await)
+    (true, cell_admin.call(cell, PUT_RECOVERY_NOTES, recovery_notes).await)
 }
 
 fn has_running_raft_group(state: &CellState) -> bool {

@@ -3,6 +3,7 @@
 
 #![allow(clippy::disallowed_methods, reason = "the `JsonSchema` derive generates calls to `unwrap`")]
 
+use super::typed_endpoint::Endpoint;
 use crate::{AccountId, CellId, Epoch, NodeId, RoutingTable, routing::NodeRoute};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -11,6 +12,8 @@ use std::{collections::BTreeMap, net::SocketAddr};
 /// The path at which a node serves its [`EndpointStatus`], both on its internal S3 listener (with the machine token)
 /// and on its admin listener (with the admin token).
 pub const ENDPOINT_STATUS_PATH: &str = "/_bulkhead/endpoint";
+pub const ENDPOINT_STATUS: Endpoint<(), EndpointStatus> =
+    Endpoint::get(ENDPOINT_STATUS_PATH, "The status of this node's cell endpoint");
 /// The path at which the control plane and a router's admin listener accept a [`RouteLookup`].
 pub const ROUTE_LOOKUP_PATH: &str = "/v1/routing/lookup";
 /// The path at which the control plane accepts a [`FreshnessMarkerLookup`].

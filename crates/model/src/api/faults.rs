@@ -1,15 +1,6 @@
 //! Fault injection: the part of a node's admin API that certifications and fault tests use. A node accepts faults only
 //! while it has a *permit*, a temporary permission to inject them.
 //!
-//! | call | body | response |
-//! |---|---|---|
-//! | `PUT /admin/v1/drill` | [`FaultPermit`] | `204`; `409` if the node must not get a permit |
-//! | `GET /admin/v1/drill` | – | [`FaultStatus`] |
-//! | `DELETE /admin/v1/drill` | – | `204`; idempotent: clears every fault and the permit |
-//! | `GET /admin/v1/drill/left` | – | each [`LeftoverBucket`] of interrupted certifications |
-//! | `POST /admin/v1/drill/fault` | [`Fault`] | `204`; `409` on a node without a permit |
-//! | `PUT /admin/v1/drill/ballast` | [`SimulatedUsage`] | `204`; `409` on a node without a permit for certification |
-//!
 //! The node itself enforces this: it rejects faults without a permit, even from a caller that has its admin token. A
 //! permit for certification is rejected if a tenant has a bucket in the cell. Once granted, a permit lasts until it
 //! expires or its owner removes it.

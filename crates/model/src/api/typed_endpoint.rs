@@ -4,7 +4,7 @@
 use super::access::{AccessRequirements, Role, table::require_listed};
 use http::Method;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
-use std::{fmt::Display, marker::PhantomData};
+use std::{any::TypeId, fmt::Display, marker::PhantomData};
 
 /// An API call whose request body is a `Req`, whose response is a `Resp`, and whose path has `PARAM_COUNT` parameters.
 /// The type `()` means that there is no JSON body.
@@ -13,12 +13,18 @@ pub struct Endpoint<Req, Resp, const PARAM_COUNT: usize = 0> {
     types: PhantomData<fn(Req) -> Resp>,
 }
 
+/// Whether a request or response of this type has a JSON body.
+pub fn has_body<T: 'static>() -> bool {
+    TypeId::of::<T>() != TypeId::of::<()>()
+}
+
 /// The parts of an [`Endpoint`] that do not depend on its types.
 #[derive(Clone)]
 pub struct EndpointSpec {
     pub method: Method,
     pub path: &'static str,
     pub summary: &'static str,
+    /// Only the operator API uses this field and those below.
     pub access: AccessRequirements,
     /// The name and description of each query parameter.
     pub query: &'static [(&'static str, &'static str)],
@@ -191,6 +197,12 @@ impl<Req, Resp> ResolvedEndpoint<Req, Resp> {
     #[must_use]
     pub fn with_queries(self, parameters: &[(&str, Option<String>)]) -> Self {
         parameters.iter().fold(self, |resolved, (name, value)| resolved.with_query(name, value.as_ref()))
+    }
+}
+
+impl<Req, Resp> Clone for ResolvedEndpoint<Req, Resp> {
+    fn clone(&self) -> Self {
+        Self { method: self.method.clone(), path: self.path.clone(), types: PhantomData }
     }
 }
 

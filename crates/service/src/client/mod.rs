@@ -24,7 +24,10 @@ pub use transport::Transport;
 use crate::{auth::Token, limits, telemetry::trace_context, tls::ClientTls};
 use bulkhead_model::{
     FleetId,
-    api::error::{ApiError, UNKNOWN_ERROR_CODE},
+    api::{
+        error::{ApiError, UNKNOWN_ERROR_CODE},
+        typed_endpoint::{ResolvedEndpoint, has_body},
+    },
     headers,
 };
 use bytes::{Bytes, BytesMut};
@@ -207,6 +210,21 @@ impl Client {
 
         let response = self.call(request, timeout, limits::RESPONSE_BYTES_MAX).await?;
         read_json(response.status(), response.body())
+    }
+
+    /// Calls a typed endpoint.
+    ///
+    /// # Errors
+    /// Fails like [`Client::call_json`].
+    pub async fn call_endpoint<Req: Serialize + 'static, Resp: DeserializeOwned>(
+        &self,
+        address: SocketAddr,
+        endpoint: impl Into<ResolvedEndpoint<Req, Resp>>,
+        request: &Req,
+        timeout: Duration,
+    ) -> Result<Resp, ClientError> {
+        let ResolvedEndpoint { method, path, .. } = endpoint.into();
+        self.call_json(method, address, &path, has_body::<Req>().then_some(request), timeout).await
     }
 }
 

@@ -18,7 +18,10 @@ use crate::{
 use bulkhead_api::OperationState;
 use bulkhead_model::{
     AccountId,
-    api::{cell::AccountPurgeStatus, control_plane::AccountState},
+    api::{
+        cell::{AccountPurgeStatus, PURGE_ACCOUNT},
+        control_plane::AccountState,
+    },
     text,
 };
 use bulkhead_service::Env;
@@ -139,7 +142,11 @@ impl Purger {
             return Ok(account_sync::deliver_account_state(&self.directory, &self.cell_admin, id, None).await?);
         }
 
-        let is_account_empty = match self.cell_admin.purge(&record.cell, id, record.epoch).await {
+        let is_account_empty = match self
+            .cell_admin
+            .call(&record.cell, PURGE_ACCOUNT.with_ids(&id).with_query("epoch", Some(record.epoch)), &())
+            .await
+        {
             Ok(progress) => self.record_progress(record, &progress).await?,
             // The cell purges only suspended accounts. It may have confirmed the settings without recording the
             // suspension, if the purge was started before an upgrade, so send them again.
@@ -195,7 +202,7 @@ impl Purger {
 
     async fn record_step(&self, record: &Account, description: String) -> Result<(), DirectoryError> {
         if let Some(operation) = record.last_operation_id {
-            let step = Some(description);
+            let step = Some(description.into());
             let state = OperationState::Running;
             self.directory.propose(Command::RecordOperationProgress { operation, step, state }).await?;
         }

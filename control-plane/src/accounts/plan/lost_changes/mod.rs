@@ -14,7 +14,7 @@ mod positions;
 pub use positions::{PossibleLoss, recorded_losses};
 
 use crate::{
-    accounts::plan::restrictions,
+    accounts::plan::{copy_failure::CopyFailure, restrictions},
     cell_client::CellError,
     context::Context,
     directory::{
@@ -26,8 +26,7 @@ use crate::{
 };
 use bulkhead_model::{
     AccountId, CellId, Epoch, Timestamp,
-    api::cell::AccountLocks,
-    error_text::DECISION_NEEDED_PREFIX,
+    api::cell::{AccountLocks, RESTRICTIONS},
     restrictions::{Restriction, Restrictions},
 };
 use bulkhead_raft_store::{StateReader, StoreError};
@@ -44,30 +43,31 @@ pub async fn check_safe_to_discard(
     cx: &Context,
     copy: &CellClient,
     current_cell: &CellClient,
-) -> Result<(), TransferFailure> {
+) -> Result<(), CopyFailure> {
     let CellClient { account, cell, .. } = copy;
     let started_at = cx.env.clock.wall_time();
     let running_move =
         read::moves::running_move(&cx.directory.linearizable_view().await.map_err(transient_failure)?, *account)
             .map_err(transient_failure)?;
     if running_move.is_some_and(|running_move| running_move.purpose == MovePurpose::Failover) {
-        return Err(transient_failure("waiting for the account's failover, which may not have recorded its loss yet"));
+        let reason = "waiting for the account's failover, which may not have recorded its loss yet";
+        return Err(transient_failure(reason).into());
     }
     let Some(possible_loss) = find_possible_loss(cx, copy, current_cell).await? else { return Ok(()) };
 
-    let reason = format!(
-        "{DECISION_NEEDED_PREFIX}: this copy has writes that never reached the account's present state. To use them, \
-         stop cell {} and run `bulkhead account failover {account} --to {cell} --force`. To discard them, use \
-         `bulkhead account standby remove` or `bulkhead account moves release`",
+    let failure = CopyFailure::DecisionNeeded(format!(
+        "this copy has writes that never reached the account's present state. To use them, stop cell {} and run \
+         `bulkhead account failover {account} --to {cell} --force`. To discard them, use `bulkhead account standby \
+         remove` or `bulkhead account moves release`",
         current_cell.cell
-    );
+    ));
 
     let record = read::moves::account_copy(&cx.directory.local_view(), *account, cell).map_err(transient_failure)?;
-    let is_already_reported = record.is_some_and(|record| record.last_error.as_ref() == Some(&reason));
+    let is_already_reported = record.is_some_and(|record| record.error_text() == Some(failure.to_string()));
     if is_already_reported || !possible_loss.needs_scan || has_writes_missing_from_account(copy, current_cell).await? {
-        return Err(TransferFailure::Transient(reason));
+        return Err(failure);
     }
-    mark_safe_to_discard(cx, *account, cell, started_at).await.map_err(transient_failure)
+    Ok(mark_safe_to_discard(cx, *account, cell, started_at).await.map_err(transient_failure)?)
 }
 
 /// Returns whether the copy of a purged account may hold object-locked versions that the account had lost before it was
@@ -137,7 +137,11 @@ struct CopySyncState {
 
 async fn read_sync_state(cx: &Context, copy: &CellClient) -> Result<CopySyncState, TransferFailure> {
     Ok(CopySyncState {
-        copy_restrictions: cx.cell_admin.restrictions(&copy.cell, copy.account).await.map_err(transient_failure)?,
+        copy_restrictions: cx
+            .cell_admin
+            .get(&copy.cell, RESTRICTIONS.with_ids(&copy.account))
+            .await
+            .map_err(transient_failure)?,
         source_cell: cx.cell_admin.source_of_copy(&copy.cell, copy.account).await.map_err(transient_failure)?,
         feed_position: copy.status().await?.next_feed_entry,
     })
@@ -321,13 +325,13 @@ async fn read_restrictions(
     current_cell: &CellClient,
 ) -> Result<(Restrictions, Restrictions), CellError> {
     let account = copy.account;
-    let copy_restrictions = cx.cell_admin.restrictions(&copy.cell, account).await?;
+    let copy_restrictions = cx.cell_admin.get(&copy.cell, RESTRICTIONS.with_ids(&account)).await?;
     let directory_restrictions =
         read::restrictions(&cx.directory.linearizable_view().await?, Some(account)).map_err(DirectoryError::from)?;
 
     let all_restrictions = directory_restrictions
         .merge(&copy_restrictions)
-        .merge(&cx.cell_admin.restrictions(&current_cell.cell, account).await?);
+        .merge(&cx.cell_admin.get(&current_cell.cell, RESTRICTIONS.with_ids(&account)).await?);
     if all_restrictions != directory_restrictions {
         restrictions::merge_into_directory(&cx.directory, account, None, &all_restrictions).await?;
     }

@@ -24,7 +24,7 @@ use crate::{
     limits::backups::{CONCURRENT_BACKUPS_PER_WORKER, CONCURRENT_RESTORE_CLEANUPS, CONCURRENT_RESTORES_PER_WORKER},
 };
 use bulkhead_api::{BackupPoint, BackupTarget, RestoreOutcome};
-use bulkhead_model::{AccountId, CellId, restrictions::Restriction};
+use bulkhead_model::{AccountId, CellId, api::cell::RESTRICTIONS, restrictions::Restriction};
 use bulkhead_transfer::{backup, call::Call};
 use bulkhead_worker::{
     backups::{
@@ -275,7 +275,7 @@ async fn run_backup(
     )
     .await?;
 
-    let cell_restrictions = cx.cell_admin.restrictions(&source.cell_client.cell, account).await?;
+    let cell_restrictions = cx.cell_admin.get(&source.cell_client.cell, RESTRICTIONS.with_ids(&account)).await?;
     let restrictions =
         read::restrictions(&cx.directory.linearizable_view().await?, Some(account))?.merge(&cell_restrictions);
     repository.save_restrictions(account, &backup_point.chain, &restrictions).await?;

@@ -14,6 +14,7 @@ use crate::{
 use bulkhead_api::{BackupPoint, BackupTarget};
 use bulkhead_model::{
     AccountId, CellId, FleetId, Timestamp,
+    api::cell::STORED_CONFIGURATION,
     restrictions::{Restriction, Restrictions},
 };
 use bulkhead_raft_store::StateReader;
@@ -48,7 +49,7 @@ pub async fn current_target(cx: &Context, cell: &CellId) -> Result<Option<Backup
     let changed_at = read::backups::target_changed_at(&view).map_err(DirectoryError::from)?;
     drop(view);
 
-    let Some(notes) = cx.cell_admin.stored_configuration(cell).await?.recovery_notes_text else {
+    let Some(notes) = cx.cell_admin.get(cell, STORED_CONFIGURATION).await?.recovery_notes_text else {
         return Ok(config.target);
     };
     let stored_in_cell: TargetInRecoveryNotes = serde_json::from_str(&notes)

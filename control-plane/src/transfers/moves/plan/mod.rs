@@ -27,7 +27,10 @@ use crate::{
     placement::{self, plan::cells, rules::headroom},
 };
 use bulkhead_api::ProposedMove;
-use bulkhead_model::{AccountId, CellId, Epoch, api::control_plane::ResourceAmounts};
+use bulkhead_model::{
+    AccountId, CellId, Epoch,
+    api::{cell::LARGEST_ACCOUNTS, control_plane::ResourceAmounts},
+};
 use bulkhead_raft_store::{StateReader, StoreError};
 use bulkhead_transfer::{
     AccountPresence, CellClient, Move, MoveEvent, MoveStep, Throttle,
@@ -288,13 +291,11 @@ pub async fn propose_rebalancing_moves(cx: &Context) -> Result<Vec<ProposedMove>
             && usage.account_share_rejection_reason(ResourceAmounts { requests: 0, ..usage.used }).is_some()
     };
 
-    let responses = join_all(
-        all_cells
-            .iter()
-            .filter(may_have_oversized_account)
-            .map(|entry| async move { (entry, cx.cell_admin.largest_accounts(&entry.0).await) }),
-    )
-    .await;
+    let responses =
+        join_all(all_cells.iter().filter(may_have_oversized_account).map(|entry| async move {
+            (entry, cx.cell_admin.call_concurrently(&entry.0, LARGEST_ACCOUNTS, &()).await)
+        }))
+        .await;
 
     let view = cx.directory.local_view();
     let mut proposals = Vec::new();

@@ -8,7 +8,7 @@
 
 use super::propose;
 use crate::{
-    accounts::plan::{lost_changes, restrictions},
+    accounts::plan::{copy_failure::CopyFailure, lost_changes, restrictions},
     context::Context,
     directory::{
         DirectoryError, read,
@@ -26,7 +26,11 @@ use crate::{
         },
     },
 };
-use bulkhead_model::{AccountId, api::cell::AccountLocks, error_text::TransferErrorCode};
+use bulkhead_model::{
+    AccountId,
+    api::cell::{AccountLocks, LATEST_RECOVERY},
+    error_text::TransferErrorCode,
+};
 use bulkhead_service::fail_point::FailPoint;
 use bulkhead_transfer::{
     AccountPresence, CellClient, PresenceCommand,
@@ -48,16 +52,16 @@ pub(super) async fn convert_to_standby(
     cx: &Context,
     deposed_client: &CellClient,
     serving_client: Option<&CellClient>,
-) -> Result<Result<StandbyPhase, TransferFailure>, DirectoryError> {
+) -> Result<Result<StandbyPhase, CopyFailure>, DirectoryError> {
     let (epoch, is_fenced) = match fence(cx, deposed_client).await {
         Ok(AccountPresence::Fenced { epoch }) => (epoch, true),
         Ok(AccountPresence::Copy { start_epoch: epoch } | AccountPresence::Absent { last_epoch: epoch }) => {
             (epoch, false)
         }
         Ok(serving @ AccountPresence::Serving { .. }) => {
-            return Ok(Err(transient_failure(serving).in_cell(&deposed_client.cell)));
+            return Ok(Err(transient_failure(serving).in_cell(&deposed_client.cell).into()));
         }
-        Err(failure) => return Ok(Err(failure)),
+        Err(failure) => return Ok(Err(failure.into())),
     };
 
     let view = cx.directory.linearizable_view().await?;
@@ -92,7 +96,7 @@ pub(super) async fn convert_to_standby(
         .await
         .map_err(transient_failure)?;
         if is_on_hold {
-            return Err(transient_failure(ON_HOLD_REASON));
+            return Err(CopyFailure::from(transient_failure(ON_HOLD_REASON)));
         }
 
         // Also synchronize restrictions with the account's current cell. If the account has lost changes again since
@@ -174,7 +178,7 @@ fn no_serving_cell_error(cx: &Context, CellClient { account, cell, .. }: &CellCl
 
 /// Fails if the deposed cell has locked objects of a purged account. The purge checked only the object locks in the
 /// cell that served the account.
-async fn check_no_object_locks(cx: &Context, deposed_client: &CellClient) -> Result<(), TransferFailure> {
+async fn check_no_object_locks(cx: &Context, deposed_client: &CellClient) -> Result<(), CopyFailure> {
     let account = deposed_client.account;
     let cell = &deposed_client.cell;
     let is_absent = matches!(deposed_client.status().await?.presence, AccountPresence::Absent { .. });
@@ -192,7 +196,8 @@ async fn check_no_object_locks(cx: &Context, deposed_client: &CellClient) -> Res
     Err(transient_failure(format!(
         "the account was purged, but this cell keeps its data until the object locks expire; {}",
         how_to_serve_account_again(account)
-    )))
+    ))
+    .into())
 }
 
 fn how_to_serve_account_again(account: AccountId) -> String {
@@ -244,33 +249,35 @@ async fn fence(cx: &Context, deposed_client: &CellClient) -> Result<AccountPrese
 
 /// Copies the deposed cell's unsent writes. Succeeds only if the serving cell then has all of the deposed cell's object
 /// versions and queue messages.
-pub(super) async fn save_unsent_writes(cx: &Context, search: UnsentWriteSearch<'_>) -> Result<(), TransferFailure> {
+pub(super) async fn save_unsent_writes(cx: &Context, search: UnsentWriteSearch<'_>) -> Result<(), CopyFailure> {
     let account = search.deposed_cell.account;
     let cell = search.deposed_cell.cell.clone();
-    let reason = match copy_unsent_writes(cx, search).await {
+    let failure = match copy_unsent_writes(cx, search).await {
         Ok(None) => return Ok(()),
-        Ok(Some(failures)) => failures.describe("unsent write"),
+        Ok(Some(failures)) if failures.is_permanent => CopyFailure::UncopyableWrites(failures.describe("unsent write")),
+        Ok(Some(failures)) => transient_failure(failures.describe("unsent write")).into(),
         Err(FailureWithCode { failure: TransferFailure::Permanent(reason), .. }) => {
-            format!("cannot search for unsent versions; check that both cells run the current build: {reason}")
+            let advice = "check that both cells run the current build";
+            transient_failure(format!("cannot search for unsent versions; {advice}: {reason}")).into()
         }
-        Err(FailureWithCode { code: TransferErrorCode::NoWorker, failure }) => failure.to_string(),
-        Err(FailureWithCode { failure, .. }) => return Err(failure),
+        Err(FailureWithCode { code: TransferErrorCode::NoWorker, failure }) => failure.into(),
+        Err(FailureWithCode { failure, .. }) => return Err(failure.into()),
     };
 
     // Replace the error that was recorded while the cell was down.
     let copy = read::moves::account_copy(&cx.directory.local_view(), account, &cell).map_err(transient_failure)?;
-    if let Some(copy) = copy.filter(|copy| copy.last_error.as_ref() != Some(&reason)) {
-        tracing::warn!(%account, %cell, why = reason, "keeping the account's data in its previous cell, because some \
-            versions exist only there");
+    if let Some(copy) = copy.filter(|copy| copy.error_text() != Some(failure.to_string())) {
+        tracing::warn!(%account, %cell, why = %failure, "keeping the account's data in its previous cell, because \
+            some versions exist only there");
         let expected = (copy.start_epoch, StandbyPhase::Deposed);
         let to = StandbyPhase::Deposed;
-        let last_error = Some(reason.clone());
+        let last_error = Some(failure.to_reason(&cx.directory));
         let command = StandbyCommand::RecordStandbyState { account, cell, expected, to, sync_point: None, last_error };
         propose(cx, command).await.map_err(transient_failure)?;
     }
 
     tokio::time::sleep(UNSENT_WRITES_RETRY_PAUSE).await;
-    Err(TransferFailure::Transient(reason))
+    Err(failure)
 }
 
 /// Records in the directory the changes that the standby had not received. Returns their number, and the reason if the
@@ -290,7 +297,7 @@ async fn record_unsent_changes(
 
     if cx
         .cell_admin
-        .latest_recovery(&deposed_client.cell)
+        .get(&deposed_client.cell, LATEST_RECOVERY)
         .await
         .map_err(transient_failure)?
         .is_some_and(|recovery| recovery.at >= record.failed_over_at)

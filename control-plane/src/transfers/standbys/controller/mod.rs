@@ -13,10 +13,12 @@ pub mod written_off;
 
 use super::{command::StandbyCommand, plan::client_for_returned_cell};
 use crate::{
+    accounts::plan::copy_failure::CopyFailure,
     cell_client::CellError,
     context::{Context, task_pool::FailureStreak},
     directory::{
         DirectoryError, read,
+        reason::Reason,
         record::moves::{CopyRecord, CopyState, StandbyPhase},
     },
     limits::{POLL_INTERVAL, STALL_REPORT_AFTER},
@@ -27,7 +29,7 @@ use crate::{
     },
 };
 use bulkhead_api::SyncPoint;
-use bulkhead_model::{AccountId, CellId, Epoch};
+use bulkhead_model::{AccountId, CellId, Epoch, api::cell::LATEST_RECOVERY};
 use bulkhead_service::fail_point::FailPoint;
 use bulkhead_transfer::{
     CellClient,
@@ -132,7 +134,7 @@ async fn maintain_standby(
         // error. Otherwise record every new error, because it tells the operator why the copy is not deleted, and what
         // to do.
         let should_record = match observed.record.standby_phase().filter(|_| observed.location.is_some()) {
-            Some(StandbyPhase::Clearing) | None => observed.record.last_error != Some(failure.to_string()),
+            Some(StandbyPhase::Clearing) | None => observed.record.error_text() != Some(failure.to_string()),
             Some(StandbyPhase::Deposed | StandbyPhase::Copying | StandbyPhase::Following) => {
                 observed.record.last_error.is_none()
             }
@@ -140,13 +142,12 @@ async fn maintain_standby(
 
         if failure_streak.record_failure(&cx.env.clock) && should_record {
             tracing::warn!(%account, %cell, %failure, "could not update or delete a standby");
+            let last_error = Some(failure.to_reason(&cx.directory));
             match observed.record.standby_phase() {
                 Some(phase) => {
-                    maintainer
-                        .record_phase(&observed, phase, last_sync_point(&observed), Some(failure.to_string()))
-                        .await?
+                    maintainer.record_phase(&observed, phase, last_sync_point(&observed), last_error).await?
                 }
-                None => maintainer.mark_unwanted(&observed, Some(failure.to_string())).await?,
+                None => maintainer.mark_unwanted(&observed, last_error).await?,
             }
         }
 
@@ -201,7 +202,7 @@ async fn find_unexpected_source(
         && observed.record.standby_phase() == Some(StandbyPhase::Following)
         && let Some(source) = cx.cell_admin.source_of_copy(&copy_client.cell, copy_client.account).await?
         && source != serving_client.cell
-        && !matches!(cx.cell_admin.latest_recovery(&source).await, Ok(None))
+        && !matches!(cx.cell_admin.get(&source, LATEST_RECOVERY).await, Ok(None))
     {
         return Ok(Some(source));
     }
@@ -222,7 +223,7 @@ struct StandbyMaintainer<'a> {
     is_feed_retained: bool,
 }
 
-type StepResult = Result<Result<(), TransferFailure>, CellError>;
+type StepResult = Result<Result<(), CopyFailure>, CellError>;
 
 impl StandbyMaintainer<'_> {
     async fn record_phase(
@@ -230,7 +231,7 @@ impl StandbyMaintainer<'_> {
         observed: &ObservedStandby,
         to: StandbyPhase,
         sync_point: Option<SyncPoint>,
-        last_error: Option<String>,
+        last_error: Option<Reason>,
     ) -> Result<(), DirectoryError> {
         let Some(phase) = observed.record.standby_phase() else { return Ok(()) };
         let account = self.account;
@@ -274,7 +275,7 @@ impl StandbyMaintainer<'_> {
                     return self.remove_standby(observed, None, Some(copy_client.clone())).await;
                 }
                 Ok(_) => return Ok(Err(discard_proofs::last_copy_error(account, self.cell))),
-                Err(failure) => return Ok(Err(failure)),
+                Err(failure) => return Ok(Err(failure.into())),
             },
         };
 
@@ -359,7 +360,7 @@ impl StandbyMaintainer<'_> {
                 .await
             {
                 self.update_job = None;
-                return Ok(Err(TransferFailure::Transient(reason.to_string())));
+                return Ok(Err(TransferFailure::Transient(reason.to_string()).into()));
             }
 
             self.is_feed_retained = true;
@@ -389,10 +390,11 @@ impl StandbyMaintainer<'_> {
                     && !observed.is_moving =>
             {
                 tracing::warn!(%account, cell = %self.cell, why = reason, "a standby cannot be updated and will be rebuilt");
-                self.record_phase(observed, StandbyPhase::Clearing, None, Some(reason)).await?;
+                let last_error = CopyFailure::from(TransferFailure::Permanent(reason)).to_reason(&cx.directory);
+                self.record_phase(observed, StandbyPhase::Clearing, None, Some(last_error)).await?;
                 tokio::time::sleep(STALL_REPORT_AFTER).await;
             }
-            Err(failure) => return Ok(Err(failure)),
+            Err(failure) => return Ok(Err(failure.into())),
         }
 
         Ok(Ok(()))
@@ -401,7 +403,7 @@ impl StandbyMaintainer<'_> {
     async fn mark_unwanted(
         &mut self,
         observed: &ObservedStandby,
-        last_error: Option<String>,
+        last_error: Option<Reason>,
     ) -> Result<(), DirectoryError> {
         let account = self.account;
         let cell = self.cell.clone();
@@ -443,7 +445,7 @@ impl StandbyMaintainer<'_> {
         observed: &ObservedStandby,
         serving_client: Option<&CellClient>,
         copy_client: Option<&CellClient>,
-    ) -> Result<Result<bool, TransferFailure>, CellError> {
+    ) -> Result<Result<bool, CopyFailure>, CellError> {
         let copy_and_proof = match copy_client {
             Some(copy_client) => match self.safety_check.advance(copy_client).boxed().await? {
                 Ok(Some(proof)) => Some((copy_client, proof)),
@@ -470,6 +472,6 @@ impl StandbyMaintainer<'_> {
             }
         };
 
-        Ok(deletion.await.map(|()| true))
+        Ok(deletion.await.map(|()| true).map_err(CopyFailure::from))
     }
 }

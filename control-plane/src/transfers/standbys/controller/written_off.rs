@@ -25,7 +25,7 @@ use anyhow::Context as _;
 use bulkhead_api::{CellNode, CellState};
 use bulkhead_model::{
     AccountId, CellId, Epoch,
-    api::cell::{CopyKind, NodeStatus},
+    api::cell::{CLEAR_EXPULSION, CopyKind, NodeStatus, STORED_CONFIGURATION},
     restrictions::Restrictions,
 };
 use bulkhead_transfer::{
@@ -124,7 +124,7 @@ async fn save_writes_of_nodes(
     let are_all_expelled = returned_nodes.iter().all(is_expelled);
     if are_all_expelled {
         for node in returned_nodes.iter().filter(|node| node.status.is_expelled()) {
-            cx.cell_admin.readmit_expelled_node(cell, node.admin_address).await?;
+            cx.cell_admin.call_node(cell, node.admin_address, CLEAR_EXPULSION, &()).await?;
         }
     } else {
         let reports_expulsion_correctly = |node: &ReturnedNode| !is_expelled(node) || node.status.is_expelled();
@@ -184,7 +184,7 @@ async fn import_fleet_restrictions(cx: &Context, cell: &CellId) -> anyhow::Resul
         restrictions: Restrictions,
     }
 
-    let Some(text) = cx.cell_admin.stored_configuration(cell).await?.recovery_notes_text else { return Ok(()) };
+    let Some(text) = cx.cell_admin.get(cell, STORED_CONFIGURATION).await?.recovery_notes_text else { return Ok(()) };
     let notes: RecoveryNotes = serde_json::from_str(&text).context("cannot parse the cell's recovery notes")?;
     let restrictions = notes.restrictions.newer_than(&read::restrictions(&cx.directory.local_view(), None)?);
     if !restrictions.is_empty() {

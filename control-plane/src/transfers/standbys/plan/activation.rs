@@ -7,7 +7,10 @@ use crate::{
     directory::read,
 };
 use bulkhead_api::SyncPoint;
-use bulkhead_model::{CellId, ClaimId, Epoch, Timestamp, api::cell::ActivateCopy};
+use bulkhead_model::{
+    CellId, ClaimId, Epoch, Timestamp,
+    api::cell::{ACTIVATE_COPY, ActivateCopy},
+};
 use bulkhead_transfer::{
     CellClient,
     call::{AccountStatus, TransferFailure},
@@ -63,7 +66,7 @@ pub async fn activate_copy(
         pauses_replication_and_webhooks,
     };
 
-    cx.cell_admin.activate_copy(cell, *account, &activation).await.map_err(transient_failure)?;
+    cx.cell_admin.call(cell, ACTIVATE_COPY.with_ids(account), &activation).await.map_err(transient_failure)?;
     cell_client.status().await
 }
 

@@ -3,6 +3,7 @@
 //! The control plane may make every call. A call that has no entry is refused. Routes are registered with
 //! `listed!`, so a missing entry is also a compile error.
 
+use crate::api::cell;
 use Caller::{Dns, Operator, OtherNode, OwnNode, Router, Worker};
 use Listener::{ControlPlaneApi, ControlPlanePeer, DnsAdmin, NodeAdmin, NodePeer, NodeS3, RouterAdmin, WorkerAdmin};
 use Proof::{Certificate, Token};
@@ -77,33 +78,10 @@ pub const RULES: &[Rule] = &[
     ]),
 
     rule(&[NodeAdmin], &[Worker, Operator], Token, &["/admin/v1/accounts/{account}/move"]),
+    rule(&[NodeAdmin], &[Operator], Token, cell::PATHS),
     rule(&[NodeAdmin], &[Operator], Token, &[
-        "/admin/v1/accounts/{account}", "/admin/v1/accounts/{account}/access",
-        "/admin/v1/accounts/{account}/activation", "/admin/v1/accounts/{account}/custom-keys",
-        "/admin/v1/accounts/{account}/custom-keys/settle", "/admin/v1/accounts/{account}/document",
-        "/admin/v1/accounts/{account}/keys/{key}", "/admin/v1/accounts/{account}/limits",
-        "/admin/v1/accounts/{account}/locks", "/admin/v1/accounts/{account}/principals",
-        "/admin/v1/accounts/{account}/purge", "/admin/v1/accounts/{account}/rekey",
-        "/admin/v1/accounts/{account}/resend", "/admin/v1/accounts/{account}/restores",
-        "/admin/v1/accounts/{account}/restores/cancel", "/admin/v1/accounts/{account}/restores/plan",
-        "/admin/v1/accounts/{account}/restrictions",
-        "/admin/v1/accounts/{account}/timers", "/admin/v1/accounts/{account}/timers/confirm",
-        "/admin/v1/accounts/{account}/undo-log", "/admin/v1/accounts/{account}/undo-log/bucket",
-        "/admin/v1/accounts/{account}/undo-log/erase", "/admin/v1/accounts/{account}/usage",
-        "/admin/v1/accounts/{account}/users", "/admin/v1/changes", "/admin/v1/claims/settle",
-        "/admin/v1/destinations/check", "/admin/v1/disks", "/admin/v1/disks/remove", "/admin/v1/disks/replace",
-        "/admin/v1/drill", "/admin/v1/drill/ballast", "/admin/v1/drill/fault", "/admin/v1/drill/left",
-        "/admin/v1/fleet", "/admin/v1/fleet/notes", "/admin/v1/form", "/admin/v1/holdings",
-        "/admin/v1/holdings/accounts", "/admin/v1/holdings/buckets", "/admin/v1/holdings/configuration",
-        "/admin/v1/holdings/copies", "/admin/v1/holdings/key-ids", "/admin/v1/holdings/largest",
-        "/admin/v1/holdings/restrictions", "/admin/v1/holdings/tombstones", "/admin/v1/holdings/unchecked",
-        "/admin/v1/jobs", "/admin/v1/lifecycle", "/admin/v1/load", "/admin/v1/lost-chunks", "/admin/v1/members",
-        "/admin/v1/probe", "/admin/v1/public-key", "/admin/v1/quarantine", "/admin/v1/quarantine/{shape}",
-        "/admin/v1/recovery", "/admin/v1/recovery/accounts/{account}", "/admin/v1/recovery/checkpoint",
-        "/admin/v1/recovery/expel", "/admin/v1/recovery/expelled", "/admin/v1/recovery/expelled/public-key",
-        "/admin/v1/recovery/finish", "/admin/v1/recovery/index", "/admin/v1/recovery/restrictions",
-        "/admin/v1/replica", "/admin/v1/scrub", "/admin/v1/secrets/rotate", "/admin/v1/status", "/admin/v1/storage",
-        "/admin/v1/summary", "/admin/v1/unavailable-chunks", "/admin/v1/usage", "/admin/v1/voters",
+        "/admin/v1/accounts/{account}/limits", "/admin/v1/lost-chunks", "/admin/v1/public-key",
+        "/admin/v1/recovery/expelled", "/admin/v1/recovery/expelled/public-key", "/admin/v1/unavailable-chunks",
         "/_bulkhead/endpoint",
     ]),
 

@@ -22,7 +22,7 @@ use crate::{
 };
 use bulkhead_model::{
     AccessKeyId, AccountId, CellId, ClaimId, Epoch, Timestamp,
-    api::cell::{ClaimOutcome, ResolveClaim},
+    api::cell::{ClaimOutcome, RESOLVE_CLAIM, ResolveClaim},
 };
 use bulkhead_raft_store::{StateReader, StoreError};
 use bulkhead_transfer::{
@@ -168,7 +168,7 @@ pub async fn release_missing_names_and_keys(
 
     for (bucket, claim) in names {
         let request = ResolveClaim { bucket: bucket.clone(), account, claim };
-        if cx.cell_admin.resolve_claim(&target.cell, &request).await? == ClaimOutcome::BucketAbsent {
+        if cx.cell_admin.call(&target.cell, RESOLVE_CLAIM, &request).await? == ClaimOutcome::BucketAbsent {
             cx.directory.propose(StandbyCommand::ReserveLostBucketName { bucket: bucket.clone(), claim }).await?;
             cx.directory.propose(Command::ReleaseBucket { bucket, claim }).await?;
         }
