@@ -2,11 +2,6 @@
 //! account's complete desired state as one document.
 
 use super::{AdminState, error::AdminError};
-use axum::{
-    Json,
-    body::Bytes,
-    extract::{Path, State},
-};
 use bulkhead_cell_index::{
     command::{Command, SetAccount},
     queue,
@@ -19,21 +14,16 @@ use bulkhead_model::{
         control_plane::{AccountState, Quota},
     },
 };
-use http::StatusCode;
-use serde::de::DeserializeOwned;
 use std::str::FromStr;
 
-/// `PUT /admin/v1/accounts/{account}/document`
 pub(super) async fn put_desired_state(
-    State(admin): State<AdminState>,
-    Path(account): Path<String>,
-    body: Bytes,
-) -> Result<StatusCode, AdminError> {
-    let account = parse_id(&account)?;
-    let document: AccountDocument = parse_json(&body)?;
+    admin: AdminState,
+    account: AccountId,
+    document: AccountDocument,
+) -> Result<(), AdminError> {
     crate::secrets::prepare_for_new_account(&admin).await?;
     admin.execute(Command::SetAccount(Box::new(to_set_account_command(&admin, account, document)?))).await?;
-    Ok(StatusCode::NO_CONTENT)
+    Ok(())
 }
 
 pub(super) fn to_set_account_command(
@@ -51,18 +41,13 @@ pub(super) fn to_set_account_command(
     Ok(SetAccount { account, may_create, record, limits, settings, new_key: new_key.transpose()?, deleted_keys })
 }
 
-/// `GET /admin/v1/accounts/{account}`
-pub(super) async fn get_usage(
-    State(admin): State<AdminState>,
-    Path(account): Path<String>,
-) -> Result<Json<AccountUsage>, AdminError> {
-    let account = parse_id(&account)?;
+pub(super) async fn get_usage(admin: AdminState, account: AccountId) -> Result<AccountUsage, AdminError> {
     let view = admin.index.linearizable_view(admin.deadline()).await?;
     let record = view.account(account)?.ok_or(AdminError::NoSuchAccount)?;
     let totals = view.account_totals(account)?;
     let RateLimitsRecord { limits, version } = view.account_rate_limits(account)?;
 
-    Ok(Json(AccountUsage {
+    Ok(AccountUsage {
         account,
         display_name: record.display_name,
         epoch: record.epoch,
@@ -72,40 +57,33 @@ pub(super) async fn get_usage(
         limits: limits.with_defaults(&admin.default_account_limits),
         limits_version: version,
         messages: queue::usage::queued_message_count(view.reader(), account)?,
-    }))
+    })
 }
 
-/// `DELETE /admin/v1/accounts/{account}`
-pub(super) async fn delete(
-    State(admin): State<AdminState>,
-    Path(account): Path<String>,
-) -> Result<StatusCode, AdminError> {
-    admin.execute(Command::DeleteAccount { account: parse_id(&account)? }).await?;
-    Ok(StatusCode::NO_CONTENT)
+pub(super) async fn delete(admin: AdminState, account: AccountId) -> Result<(), AdminError> {
+    admin.execute(Command::DeleteAccount { account }).await?;
+    Ok(())
 }
 
-/// `PUT /admin/v1/accounts/{account}/keys/{key}`: encrypts the secret before it is stored.
+/// Encrypts the secret before it is stored.
 pub(super) async fn put_access_key(
-    State(admin): State<AdminState>,
-    Path((account, key)): Path<(String, String)>,
-    body: Bytes,
-) -> Result<StatusCode, AdminError> {
-    let account: AccountId = parse_id(&account)?;
+    admin: AdminState,
+    (account, key): (AccountId, String),
+    request: PlaintextSecretKey,
+) -> Result<(), AdminError> {
     let key = parse_generated_key_id(&key)?;
-    let credential = encrypt_credential(&admin, account, &key, &parse_json(&body)?)?;
+    let credential = encrypt_credential(&admin, account, &key, &request)?;
     admin.execute(Command::PutCredential { key, credential }).await?;
-    Ok(StatusCode::NO_CONTENT)
+    Ok(())
 }
 
-/// `DELETE /admin/v1/accounts/{account}/keys/{key}`
 pub(super) async fn delete_access_key(
-    State(admin): State<AdminState>,
-    Path((account, key)): Path<(String, String)>,
-) -> Result<StatusCode, AdminError> {
-    let account = parse_id(&account)?;
+    admin: AdminState,
+    (account, key): (AccountId, String),
+) -> Result<(), AdminError> {
     let key = parse_generated_key_id(&key)?;
     admin.execute(Command::DeleteCredential { key, account }).await?;
-    Ok(StatusCode::NO_CONTENT)
+    Ok(())
 }
 
 /// Parses the id of a root key that the control plane has generated.
@@ -142,22 +120,4 @@ fn encrypt_credential(
         return Err(AdminError::InvalidRequest("secret_access_key is empty".into()));
     }
     Ok(admin.cell_key.encrypt_secret(&admin.env.rng, account, key, &request.secret_access_key))
-}
-
-/// Parses an identifier from the request's URL.
-pub(super) fn parse_id<T: FromStr<Err: ToString>>(text: &str) -> Result<T, AdminError> {
-    text.parse().map_err(|error: T::Err| AdminError::InvalidRequest(error.to_string()))
-}
-
-/// Parses a JSON request body. The error does not quote the body, which may include a secret.
-pub(super) fn parse_json<T: DeserializeOwned>(body: &[u8]) -> Result<T, AdminError> {
-    serde_json::from_slice(body).map_err(|error| {
-        let line = error.line();
-        let column = error.column();
-        let problem = match error.classify() {
-            serde_json::error::Category::Syntax | serde_json::error::Category::Eof => "is not JSON",
-            serde_json::error::Category::Data | serde_json::error::Category::Io => "does not match the expected schema",
-        };
-        AdminError::InvalidRequest(format!("the body {problem} at line {line}, column {column}"))
-    })
 }

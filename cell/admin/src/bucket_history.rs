@@ -3,17 +3,13 @@
 use super::{
     AdminState,
     error::AdminError,
-    rewind::{get_undo_log, parse_account_and_get_view},
-};
-use axum::{
-    Json,
-    extract::{Path, State},
+    rewind::{get_undo_log, view_of_account},
 };
 use bulkhead_cell_index::{
     command::Command,
     keys, rewind,
     undo::{
-        self, UndoCommand,
+        self,
         bucket_history::{self, BucketHistory, BucketHistoryCommand, Erasure},
     },
 };
@@ -26,11 +22,11 @@ use bulkhead_model::{
 use bulkhead_raft_store::{StateReader, StoreError};
 
 pub(super) async fn set_days(
-    State(admin): State<AdminState>,
-    Path(account_param): Path<String>,
-    Json(SetBucketUndoDays { bucket, days }): Json<SetBucketUndoDays>,
-) -> Result<Json<UndoLogStatus>, AdminError> {
-    let (account, view) = parse_account_and_get_view(&admin, &account_param).await?;
+    admin: AdminState,
+    account: AccountId,
+    SetBucketUndoDays { bucket, days }: SetBucketUndoDays,
+) -> Result<UndoLogStatus, AdminError> {
+    let view = view_of_account(&admin, account).await?;
     crate::upgrade::require_bucket_history(&admin)?;
     load_history(view.reader(), account, &bucket)?;
 
@@ -44,20 +40,20 @@ pub(super) async fn set_days(
     drop(view);
 
     let command = BucketHistoryCommand::SetDays(days);
-    admin.execute(Command::Undo(UndoCommand::BucketHistory { account, bucket, command })).await?;
-    get_undo_log(State(admin), Path(account_param)).await
+    admin.execute(Command::Undo(command.for_bucket(account, bucket))).await?;
+    get_undo_log(admin, account).await
 }
 
 pub(super) async fn erase(
-    State(admin): State<AdminState>,
-    Path(account_param): Path<String>,
-    Json(EraseHistory { bucket, key, is_prefix }): Json<EraseHistory>,
-) -> Result<Json<UndoLogStatus>, AdminError> {
+    admin: AdminState,
+    account: AccountId,
+    EraseHistory { bucket, key, is_prefix }: EraseHistory,
+) -> Result<UndoLogStatus, AdminError> {
     if key.len() > KEY_BYTES_MAX || key.is_empty() && !is_prefix {
         return Err(AdminError::InvalidRequest(format!("a key must have 1 to {KEY_BYTES_MAX} bytes")));
     }
 
-    let (account, view) = parse_account_and_get_view(&admin, &account_param).await?;
+    let view = view_of_account(&admin, account).await?;
     crate::upgrade::require_bucket_history(&admin)?;
     let history = load_history(view.reader(), account, &bucket)?;
 
@@ -73,8 +69,8 @@ pub(super) async fn erase(
     drop(view);
 
     let command = BucketHistoryCommand::Erase { key: erasure.key, is_prefix };
-    admin.execute(Command::Undo(UndoCommand::BucketHistory { account, bucket, command })).await?;
-    get_undo_log(State(admin), Path(account_param)).await
+    admin.execute(Command::Undo(command.for_bucket(account, bucket))).await?;
+    get_undo_log(admin, account).await
 }
 
 /// Loads the history of a bucket, which may have been deleted. Fails if nothing is known of a bucket with this name, so

@@ -1,8 +1,7 @@
 //! Admin calls for the cell as a whole: forming its Raft group, reporting its status, and resolving claims. A claim is
 //! an account's reservation of a bucket name, and resolving it determines whether the bucket was created.
 
-use super::{AdminState, accounts::parse_json, error::AdminError, members::reject_if_standalone};
-use axum::{Json, body::Bytes, extract::State};
+use super::{AdminState, error::AdminError, members::reject_if_standalone};
 use bulkhead_cell_index::{
     command::{Command, CommandResponse, Rejection},
     index::RequestMetadata,
@@ -12,20 +11,20 @@ use bulkhead_model::api::cell::{
     CellUsage, ClaimOutcome, FormRaftGroup, IndexFormatAndDigests, MemberRole, NodeStatus, ResolveClaim,
 };
 use bulkhead_transfer::AccountPresence;
-use http::StatusCode;
 
-/// `POST /admin/v1/form`
-pub(super) async fn form_raft_group(State(admin): State<AdminState>, body: Bytes) -> Result<StatusCode, AdminError> {
-    let FormRaftGroup { members } = parse_json(&body)?;
+pub(super) async fn form_raft_group(
+    admin: AdminState,
+    FormRaftGroup { members }: FormRaftGroup,
+) -> Result<(), AdminError> {
     if members.len() > 1 {
         reject_if_standalone(&admin)?;
     }
     admin.index.replica().form_group_with_voters(&members, admin.properties.voter_count).await?;
-    Ok(StatusCode::NO_CONTENT)
+    Ok(())
 }
 
-/// `GET /admin/v1/status`: this node's local view of the cell, without contacting its peers.
-pub(super) async fn status(State(admin): State<AdminState>) -> Result<Json<NodeStatus>, AdminError> {
+/// This node's local view of the cell, without contacting its peers.
+pub(super) async fn status(admin: AdminState) -> Result<NodeStatus, AdminError> {
     let replica = admin.index.replica();
     let replica_status = replica.status();
     let readiness_blockers = (admin.readiness_check)();
@@ -43,7 +42,7 @@ pub(super) async fn status(State(admin): State<AdminState>) -> Result<Json<NodeS
         is_voter: replica_status.voters.contains(node),
     });
 
-    Ok(Json(NodeStatus {
+    Ok(NodeStatus {
         cell: properties.cell,
         node: properties.node,
         az: properties.az,
@@ -64,13 +63,12 @@ pub(super) async fn status(State(admin): State<AdminState>) -> Result<Json<NodeS
         fleet,
         region: Some(properties.region),
         s3_address: Some(properties.s3_address),
-    }))
+    })
 }
 
-/// `GET /admin/v1/replica`
-pub(super) async fn replica_status(State(admin): State<AdminState>) -> Json<IndexFormatAndDigests> {
+pub(super) async fn replica_status(admin: AdminState) -> Result<IndexFormatAndDigests, AdminError> {
     let replica = admin.index.replica();
-    Json(IndexFormatAndDigests { format: replica.format_version(), digests: replica.mutation_digests() })
+    Ok(IndexFormatAndDigests { format: replica.format_version(), digests: replica.mutation_digests() })
 }
 
 /// Returns the number of chunk copies that this node should have but is missing. Returns `None` until a census (a
@@ -85,12 +83,10 @@ pub(super) fn missing_copy_count(admin: &AdminState) -> Option<u64> {
         .filter(|_| has_slot && !admin.disk_changes.is_adoption_pending())
 }
 
-/// `POST /admin/v1/claims/settle`
 pub(super) async fn resolve_claim(
-    State(admin): State<AdminState>,
-    body: Bytes,
-) -> Result<Json<ClaimOutcome>, AdminError> {
-    let ResolveClaim { bucket, account, claim } = parse_json(&body)?;
+    admin: AdminState,
+    ResolveClaim { bucket, account, claim }: ResolveClaim,
+) -> Result<ClaimOutcome, AdminError> {
     // Reject the call if this cell has fenced the account for a move, or has only a copy of it. Only the cell that
     // serves the account knows whether the bucket exists.
     let routed_account_and_epoch =
@@ -108,8 +104,8 @@ pub(super) async fn resolve_claim(
         .execute(RequestMetadata { request_id: None, routed_account_and_epoch }, command, admin.deadline())
         .await??
     {
-        CommandResponse::ClaimResolved { bucket_exists: true } => Ok(Json(ClaimOutcome::BucketExists)),
-        CommandResponse::ClaimResolved { bucket_exists: false } => Ok(Json(ClaimOutcome::BucketAbsent)),
+        CommandResponse::ClaimResolved { bucket_exists: true } => Ok(ClaimOutcome::BucketExists),
+        CommandResponse::ClaimResolved { bucket_exists: false } => Ok(ClaimOutcome::BucketAbsent),
         CommandResponse::Ok
         | CommandResponse::UploadEpochOpened { .. }
         | CommandResponse::BucketCreated { .. }

@@ -1,13 +1,8 @@
 //! Lets operators manage [custom keys](bulkhead_model::api::custom_keys), and tells the control plane which of their
 //! ids are in use.
 
-use super::{AdminState, accounts::parse_json, error::AdminError, fleet::PageQuery};
-use axum::{
-    Json, Router,
-    body::Bytes,
-    extract::{Path, Query, State},
-    routing::{get, post},
-};
+use super::{AdminState, error::AdminError, fleet::PageQuery, routing::ServeEndpoint as _};
+use axum::{Router, extract::Query};
 use bulkhead_cell_index::{
     command::{Command, Rejection},
     custom_keys::list as list_stored_ids,
@@ -24,44 +19,42 @@ use bulkhead_cell_ops::{
 };
 use bulkhead_model::{
     AccessKeyId, AccountId,
-    api::custom_keys::{ChangeCustomKey, CustomKey, CustomKeyChange, SavedKey, StoredKeyId},
+    api::{
+        cell::{CHANGE_CUSTOM_KEY, CUSTOM_KEYS, SETTLE_KEY_CLAIMS, STORED_KEY_IDS},
+        custom_keys::{ChangeCustomKey, CustomKey, CustomKeyChange, SavedKey, StoredKeyId},
+    },
 };
-use bulkhead_service::listed;
 
 pub(super) fn routes() -> Router<AdminState> {
     Router::new()
-        .route(listed!("/admin/v1/holdings/key-ids"), get(list_all_ids))
-        .route(listed!("/admin/v1/accounts/{account}/custom-keys"), get(list).post(change))
-        .route(listed!("/admin/v1/accounts/{account}/custom-keys/settle"), post(settle_claims))
+        .serve(STORED_KEY_IDS, list_all_ids)
+        .serve(CUSTOM_KEYS, list)
+        .serve(CHANGE_CUSTOM_KEY, change)
+        .serve(SETTLE_KEY_CLAIMS, settle_claims)
 }
 
 async fn list_all_ids(
-    State(admin): State<AdminState>,
+    admin: AdminState,
     Query(PageQuery { after }): Query<PageQuery>,
-) -> Result<Json<Vec<StoredKeyId>>, AdminError> {
+) -> Result<Vec<StoredKeyId>, AdminError> {
     let after = after.unwrap_or_default();
     let page =
         admin.run_linearizable_read(move |view| list_stored_ids(view.reader(), &after, CUSTOM_KEYS_PER_PAGE_MAX));
-    Ok(Json(page.await?))
+    page.await
 }
 
-async fn list(
-    State(admin): State<AdminState>,
-    Path(account): Path<AccountId>,
-) -> Result<Json<Vec<CustomKey>>, AdminError> {
+async fn list(admin: AdminState, account: AccountId) -> Result<Vec<CustomKey>, AdminError> {
     let view = admin.index.linearizable_view(admin.deadline()).await?;
     view.account(account)?.ok_or(AdminError::NoSuchAccount)?;
-    Ok(Json(custom_keys::list(&view, account)?))
+    Ok(custom_keys::list(&view, account)?)
 }
 
 /// Applies a change. Only [`CustomKeyChange::Set`] has a result.
 async fn change(
-    State(admin): State<AdminState>,
-    Path(account): Path<AccountId>,
-    body: Bytes,
-) -> Result<Json<Option<SavedKey>>, AdminError> {
-    let ChangeCustomKey { request: request_id, change } = parse_json(&body)?;
-
+    admin: AdminState,
+    account: AccountId,
+    ChangeCustomKey { request: request_id, change }: ChangeCustomKey,
+) -> Result<Option<SavedKey>, AdminError> {
     let caller = Caller::internal(account, AuthorizationContext::root(account), request_id, admin.deadline());
     let apply_change = |edit: &mut IdentityEdit<'_>| -> Result<Option<SavedKey>, OpError> {
         let (id, is_active) = match &change {
@@ -77,21 +70,21 @@ async fn change(
         edit.set_active_or_delete_custom_key(id.as_str(), is_active, KeyManager::Operator).map(|()| None)
     };
 
-    Ok(Json(commit_edit(&admin.node_context, &caller, apply_change).await?))
+    Ok(commit_edit(&admin.node_context, &caller, apply_change).await?)
 }
 
 /// Returns the ids of the account's custom keys, after which no claim made before this call can create another key. If
 /// the body is the id of a key that exists, returns only that id, and does not disturb changes that are in progress.
 async fn settle_claims(
-    State(admin): State<AdminState>,
-    Path(account): Path<AccountId>,
-    Json(wanted_id): Json<Option<AccessKeyId>>,
-) -> Result<Json<Vec<AccessKeyId>>, AdminError> {
+    admin: AdminState,
+    account: AccountId,
+    wanted_id: Option<AccessKeyId>,
+) -> Result<Vec<AccessKeyId>, AdminError> {
     let revision = {
         let view = admin.index.linearizable_view(admin.deadline()).await?;
         let ids = ids_of_served_account(&view, account)?;
         if let Some(id) = wanted_id.filter(|id| ids.contains(id)) {
-            return Ok(Json(vec![id]));
+            return Ok(vec![id]);
         }
         view.account_config_revision(account)?
     };
@@ -103,7 +96,7 @@ async fn settle_claims(
     }
 
     let view = admin.index.linearizable_view(admin.deadline()).await?;
-    Ok(Json(ids_of_served_account(&view, account)?))
+    Ok(ids_of_served_account(&view, account)?)
 }
 
 fn ids_of_served_account(view: &IndexView, account: AccountId) -> Result<Vec<AccessKeyId>, AdminError> {

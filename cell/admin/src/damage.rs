@@ -2,7 +2,6 @@
 //! objects that use them. A chunk that several objects share is listed once for each object.
 
 use super::{AdminState, error::AdminError};
-use axum::{Json, extract::State};
 use bulkhead_cell_chunks::ChunkId;
 use bulkhead_cell_index::{keys, view::IndexView};
 use bulkhead_cell_limits::moves::LISTED_LOST_CHUNKS_MAX;
@@ -14,7 +13,7 @@ use bulkhead_model::api::control_plane::DamagedObject;
 use bulkhead_transfer::damage::LostChunk;
 use std::sync::Arc;
 
-pub(super) async fn list_lost_chunks(State(admin): State<AdminState>) -> Result<Json<Vec<LostChunk>>, AdminError> {
+pub(super) async fn list_lost_chunks(admin: AdminState) -> Result<Vec<LostChunk>, AdminError> {
     list_chunks_with_objects(
         &admin,
         admin.chunk_store.repair_queue().lost_chunks(),
@@ -23,11 +22,8 @@ pub(super) async fn list_lost_chunks(State(admin): State<AdminState>) -> Result<
     .await
 }
 
-/// `GET /admin/v1/unavailable-chunks`: lists, in the same form, the chunks that cannot be read until a disk or node
-/// returns.
-pub(super) async fn list_unavailable_chunks(
-    State(admin): State<AdminState>,
-) -> Result<Json<Vec<LostChunk>>, AdminError> {
+/// Lists, in the same form, the chunks that cannot be read until a disk or node returns.
+pub(super) async fn list_unavailable_chunks(admin: AdminState) -> Result<Vec<LostChunk>, AdminError> {
     let repair_queue = admin.chunk_store.repair_queue();
     // The node's incremental search for the objects that reference damaged chunks can track only one set of chunks at a
     // time. If it is in use for lost chunks, start a separate, temporary search.
@@ -44,9 +40,9 @@ async fn list_chunks_with_objects(
     admin: &AdminState,
     unreadable_chunks: Vec<(ChunkId, bool)>,
     search: Arc<ReferencingObjectSearch>,
-) -> Result<Json<Vec<LostChunk>>, AdminError> {
+) -> Result<Vec<LostChunk>, AdminError> {
     if unreadable_chunks.is_empty() {
-        return Ok(Json(Vec::new()));
+        return Ok(Vec::new());
     }
 
     let cell = admin.properties.cell.clone();
@@ -102,5 +98,5 @@ async fn list_chunks_with_objects(
         Ok(entries)
     };
 
-    Ok(Json(admin.run_linearizable_read(describe_chunks).await?))
+    admin.run_linearizable_read(describe_chunks).await
 }

@@ -41,6 +41,8 @@ pub(super) enum AdminError {
     DiskChangeFailed(String),
     #[error("cannot update the node's list of disks: {0}")]
     DiskListUpdateFailed(std::io::Error),
+    #[error("{0}")]
+    Unavailable(String),
     #[error("the change is not confirmed yet")]
     ChangeOutcomeUnknown,
     #[error("the index cannot be read")]
@@ -72,7 +74,7 @@ impl AdminError {
             }
             Self::Rejected(rejection) => rejection_status(rejection),
             Self::Identity(error) => identity_status(error),
-            Self::Submit(SubmitError::NotExecuted(_)) | Self::Read(_) => {
+            Self::Submit(SubmitError::NotExecuted(_)) | Self::Read(_) | Self::Unavailable(_) => {
                 (StatusCode::SERVICE_UNAVAILABLE, "unavailable")
             }
             Self::Submit(SubmitError::OutcomeUnknown(_)) => (StatusCode::GATEWAY_TIMEOUT, "unknown_outcome"),
@@ -102,6 +104,7 @@ impl AdminError {
             | Self::Fault(_)
             | Self::DiskChangeFailed(_)
             | Self::DiskListUpdateFailed(_)
+            | Self::Unavailable(_)
             | Self::ChangeOutcomeUnknown
             | Self::Store(_)
             | Self::UnexpectedOutcome

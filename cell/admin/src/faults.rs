@@ -2,20 +2,16 @@
 //! permit. These calls grant the permit, inject faults, and set the cell's simulated usage, which makes the cell appear
 //! full without storing data. [`bulkhead_cell_ops::faults`] decides whether a fault is allowed.
 
-use super::{AdminState, accounts::parse_json, error::AdminError};
-use axum::{Json, body::Bytes, extract::State};
+use super::{AdminState, error::AdminError};
 use bulkhead_cell_chunks::DiskChangeError;
 use bulkhead_cell_index::{command::Command, record::Usage};
 use bulkhead_cell_ops::faults::FaultError;
 use bulkhead_model::api::faults::{Fault, FaultPermit, FaultStatus, LeftoverBucket, SimulatedUsage};
-use http::StatusCode;
 use std::path::PathBuf;
 
-/// `PUT /admin/v1/drill`
-pub(super) async fn enable_faults(State(admin): State<AdminState>, body: Bytes) -> Result<StatusCode, AdminError> {
-    let permit: FaultPermit = parse_json(&body)?;
+pub(super) async fn enable_faults(admin: AdminState, permit: FaultPermit) -> Result<(), AdminError> {
     admin.fault_injector.grant_permit(permit, count_tenant_buckets(&admin).await?)?;
-    Ok(StatusCode::NO_CONTENT)
+    Ok(())
 }
 
 async fn count_tenant_buckets(admin: &AdminState) -> Result<u64, AdminError> {
@@ -25,22 +21,19 @@ async fn count_tenant_buckets(admin: &AdminState) -> Result<u64, AdminError> {
     Ok(view.cell_usage()?.buckets.saturating_sub(internal_bucket_count))
 }
 
-/// `GET /admin/v1/drill/left`: lists the buckets that an interrupted certification left behind.
-pub(super) async fn list_leftover_buckets(
-    State(admin): State<AdminState>,
-) -> Result<Json<Vec<LeftoverBucket>>, AdminError> {
+/// Lists the buckets that an interrupted certification left behind.
+pub(super) async fn list_leftover_buckets(admin: AdminState) -> Result<Vec<LeftoverBucket>, AdminError> {
     let leftover_buckets = admin.index.linearizable_view(admin.deadline()).await?.internal_account_buckets()?;
-    Ok(Json(leftover_buckets.into_iter().map(|(account, bucket)| LeftoverBucket { account, bucket }).collect()))
+    Ok(leftover_buckets.into_iter().map(|(account, bucket)| LeftoverBucket { account, bucket }).collect())
 }
 
-/// `GET /admin/v1/drill`
-pub(super) async fn status(State(admin): State<AdminState>) -> Json<FaultStatus> {
-    Json(admin.fault_injector.status())
+pub(super) async fn status(admin: AdminState) -> Result<FaultStatus, AdminError> {
+    Ok(admin.fault_injector.status())
 }
 
-/// `DELETE /admin/v1/drill`: ends fault injection and removes the simulated usage. This is allowed even after the
+/// Ends fault injection and removes the simulated usage. This is allowed even after the
 /// node's permit has expired, because the simulated usage may still be set.
-pub(super) async fn disable_faults(State(admin): State<AdminState>) -> Result<StatusCode, AdminError> {
+pub(super) async fn disable_faults(admin: AdminState) -> Result<(), AdminError> {
     let was_certifying = admin.fault_injector.is_certifying();
     admin.fault_injector.revoke_permit();
     admin.chunk_store.local_store().reset_latencies();
@@ -56,12 +49,10 @@ pub(super) async fn disable_faults(State(admin): State<AdminState>) -> Result<St
         }
     }
 
-    Ok(StatusCode::NO_CONTENT)
+    Ok(())
 }
 
-/// `POST /admin/v1/drill/fault`
-pub(super) async fn inject_fault(State(admin): State<AdminState>, body: Bytes) -> Result<StatusCode, AdminError> {
-    let fault: Fault = parse_json(&body)?;
+pub(super) async fn inject_fault(admin: AdminState, fault: Fault) -> Result<(), AdminError> {
     let replica_status = admin.index.replica().status();
     let members: Vec<_> = replica_status
         .members
@@ -74,7 +65,7 @@ pub(super) async fn inject_fault(State(admin): State<AdminState>, body: Bytes) -
     if let Fault::LoseDisk { path } = fault {
         simulate_disk_loss(&admin, path).await?;
     }
-    Ok(StatusCode::NO_CONTENT)
+    Ok(())
 }
 
 /// Simulates the loss of a disk, changing only the node's memory. The disk returns when the fault ends, the permit
@@ -121,15 +112,14 @@ async fn simulate_disk_loss(admin: &AdminState, path: PathBuf) -> Result<(), Adm
     Ok(())
 }
 
-/// `PUT /admin/v1/drill/ballast`: sets the simulated usage.
+/// Sets the simulated usage.
 pub(super) async fn set_simulated_usage(
-    State(admin): State<AdminState>,
-    body: Bytes,
-) -> Result<StatusCode, AdminError> {
-    let SimulatedUsage { bytes, objects } = parse_json(&body)?;
+    admin: AdminState,
+    SimulatedUsage { bytes, objects }: SimulatedUsage,
+) -> Result<(), AdminError> {
     if !admin.fault_injector.is_certifying() {
         return Err(FaultError::NotCertifying.into());
     }
     admin.execute(Command::SetSimulatedUsage { simulated_usage: Usage { bytes, objects } }).await?;
-    Ok(StatusCode::NO_CONTENT)
+    Ok(())
 }

@@ -1,14 +1,8 @@
 //! Admin calls that join the cell to a fleet and report the cell's inventory (its accounts, keys and bucket names) to
 //! the fleet's directory.
 
-use super::{
-    AdminState,
-    accounts::{parse_id, parse_json},
-    error::AdminError,
-};
+use super::{AdminState, error::AdminError, routing::parse_id};
 use axum::{
-    Json,
-    body::Bytes,
     extract::{Query, Request, State},
     middleware::Next,
     response::{IntoResponse as _, Response},
@@ -29,24 +23,18 @@ use bulkhead_model::{
     tombstone::Tombstone,
 };
 use bulkhead_raft_store::ReadError;
-use http::StatusCode;
 use serde::Deserialize;
 
-/// `PUT /admin/v1/fleet`
-pub(super) async fn join(State(admin): State<AdminState>, body: Bytes) -> Result<StatusCode, AdminError> {
-    let JoinFleet { fleet } = parse_json(&body)?;
+pub(super) async fn join(admin: AdminState, JoinFleet { fleet }: JoinFleet) -> Result<(), AdminError> {
     admin.execute(Command::JoinFleet { fleet }).await?;
-    Ok(StatusCode::NO_CONTENT)
+    Ok(())
 }
 
-/// `PUT /admin/v1/fleet/notes`: replaces the opaque text that the control plane stores in the cell for use when it
+/// Replaces the opaque text that the control plane stores in the cell for use when it
 /// recovers its directory.
-pub(super) async fn put_fleet_recovery_notes(
-    State(admin): State<AdminState>,
-    body: Bytes,
-) -> Result<StatusCode, AdminError> {
-    admin.execute(Command::PutFleetRecoveryNotes(parse_json(&body)?)).await?;
-    Ok(StatusCode::NO_CONTENT)
+pub(super) async fn put_fleet_recovery_notes(admin: AdminState, notes: String) -> Result<(), AdminError> {
+    admin.execute(Command::PutFleetRecoveryNotes(notes)).await?;
+    Ok(())
 }
 
 /// Query parameters of a paged list. The page starts after the account id or name in `after`.
@@ -55,8 +43,7 @@ pub(super) struct PageQuery {
     pub after: Option<String>,
 }
 
-/// `GET /admin/v1/holdings`
-pub(super) async fn inventory_digest(State(admin): State<AdminState>) -> Result<Json<InventoryDigest>, AdminError> {
+pub(super) async fn inventory_digest(admin: AdminState) -> Result<InventoryDigest, AdminError> {
     let read_future = admin.run_linearizable_read(|view| {
         Ok((inventory::inventory_digest(view.reader())?, cell_recovery::latest_recovery(view.reader())?))
     });
@@ -67,79 +54,67 @@ pub(super) async fn inventory_digest(State(admin): State<AdminState>) -> Result<
     if recovery.is_some_and(|recovery| !recovery.is_finished) {
         return Err(ReadError("the cell's recovery has not finished".into()).into());
     }
-    Ok(Json(digest))
+    Ok(digest)
 }
 
-/// `GET /admin/v1/holdings/accounts`
 pub(super) async fn list_accounts(
-    State(admin): State<AdminState>,
+    admin: AdminState,
     Query(PageQuery { after }): Query<PageQuery>,
-) -> Result<Json<Vec<StoredAccount>>, AdminError> {
+) -> Result<Vec<StoredAccount>, AdminError> {
     let after: Option<AccountId> = after.map(|after| parse_id(&after)).transpose()?;
     let default_quota = admin.reserved_capacity.default_quota;
     let read_future = admin.run_linearizable_read(move |view| {
         inventory::accounts(view.reader(), &default_quota, after, INVENTORY_PAGE_ACCOUNTS_MAX)
     });
-    Ok(Json(read_future.await?))
+    read_future.await
 }
 
-/// `GET /admin/v1/holdings/buckets`
 pub(super) async fn list_buckets(
-    State(admin): State<AdminState>,
+    admin: AdminState,
     Query(PageQuery { after }): Query<PageQuery>,
-) -> Result<Json<Vec<StoredBucket>>, AdminError> {
+) -> Result<Vec<StoredBucket>, AdminError> {
     let after = after.unwrap_or_default();
     let read_future =
         admin.run_linearizable_read(move |view| inventory::buckets(view.reader(), &after, INVENTORY_PAGE_BUCKETS_MAX));
-    Ok(Json(read_future.await?))
+    read_future.await
 }
 
-/// `GET /admin/v1/holdings/copies`: lists the accounts whose data this cell has but does not serve.
+/// Lists the accounts whose data this cell has but does not serve.
 pub(super) async fn list_copies(
-    State(admin): State<AdminState>,
+    admin: AdminState,
     Query(PageQuery { after }): Query<PageQuery>,
-) -> Result<Json<Vec<StoredCopy>>, AdminError> {
+) -> Result<Vec<StoredCopy>, AdminError> {
     let after: Option<AccountId> = after.map(|after| parse_id(&after)).transpose()?;
     let default_quota = admin.reserved_capacity.default_quota;
     let read_future = admin.run_linearizable_read(move |view| {
         directory_recovery::unserved_accounts(view.reader(), &default_quota, after, INVENTORY_PAGE_ACCOUNTS_MAX)
     });
-    Ok(Json(read_future.await?))
+    read_future.await
 }
 
-/// `GET /admin/v1/holdings/tombstones`
 pub(super) async fn list_tombstones(
-    State(admin): State<AdminState>,
+    admin: AdminState,
     Query(PageQuery { after }): Query<PageQuery>,
-) -> Result<Json<Vec<Tombstone>>, AdminError> {
+) -> Result<Vec<Tombstone>, AdminError> {
     let after = after.unwrap_or_default();
-    Ok(Json(
-        admin
-            .run_linearizable_read(move |view| {
-                directory_recovery::tombstones(view.reader(), &after, INVENTORY_PAGE_BUCKETS_MAX)
-            })
-            .await?,
-    ))
+    admin
+        .run_linearizable_read(move |view| {
+            directory_recovery::tombstones(view.reader(), &after, INVENTORY_PAGE_BUCKETS_MAX)
+        })
+        .await
 }
 
-/// `GET /admin/v1/holdings/configuration`: returns the copy of the fleet's configuration that is stored in this cell.
-pub(super) async fn get_fleet_configuration(
-    State(admin): State<AdminState>,
-) -> Result<Json<StoredConfiguration>, AdminError> {
-    Ok(Json(admin.run_linearizable_read(|view| directory_recovery::stored_configuration(view.reader())).await?))
+/// Returns the copy of the fleet's configuration that is stored in this cell.
+pub(super) async fn get_fleet_configuration(admin: AdminState) -> Result<StoredConfiguration, AdminError> {
+    admin.run_linearizable_read(|view| directory_recovery::stored_configuration(view.reader())).await
 }
 
-/// `GET /admin/v1/holdings/largest`
-pub(super) async fn list_largest_accounts(
-    State(admin): State<AdminState>,
-) -> Result<Json<Vec<LargeAccount>>, AdminError> {
-    Ok(Json(
-        admin
-            .run_linearizable_read(|view| {
-                inventory::largest_accounts(view.reader(), bulkhead_cell_limits::moves::LARGEST_ACCOUNTS_MAX)
-            })
-            .await?,
-    ))
+pub(super) async fn list_largest_accounts(admin: AdminState) -> Result<Vec<LargeAccount>, AdminError> {
+    admin
+        .run_linearizable_read(|view| {
+            inventory::largest_accounts(view.reader(), bulkhead_cell_limits::moves::LARGEST_ACCOUNTS_MAX)
+        })
+        .await
 }
 
 /// Middleware that rejects calls from another fleet's control plane, which would change or delete accounts that it does

@@ -31,6 +31,7 @@ mod recovery;
 mod reserved_capacity;
 mod restrictions;
 mod rewind;
+mod routing;
 mod secrets;
 mod storage;
 pub mod summary;
@@ -45,12 +46,7 @@ mod testing;
 #[cfg(test)]
 mod tests;
 
-use axum::{
-    Router,
-    extract::DefaultBodyLimit,
-    middleware::from_fn_with_state,
-    routing::{delete, get, post, put},
-};
+use axum::{Router, extract::DefaultBodyLimit, middleware::from_fn_with_state};
 use bulkhead_cell_admission::{AdmissionGate, quarantine::Quarantine};
 use bulkhead_cell_chunks::ChunkStore;
 use bulkhead_cell_index::{
@@ -63,18 +59,19 @@ use bulkhead_cell_jobs::{JobRunner, purge::PurgeRequests, stats::SharedJobState}
 use bulkhead_cell_limits::{ADMIN_BODY_BYTES_MAX, ADMIN_TIMEOUT, FLEET_RECOVERY_DATA_BYTES_MAX};
 use bulkhead_cell_ops::{NodeContext, faults::FaultInjector};
 use bulkhead_cell_transfer::{TransferService, tickets};
-use bulkhead_model::{Az, CellId, EffectiveLimits, NodeId, blueprint::Capacity};
+use bulkhead_model::{Az, CellId, EffectiveLimits, NodeId, api::cell as api, blueprint::Capacity};
 use bulkhead_raft_store::{MembershipError, StoreError};
 use bulkhead_service::{
     Env,
     auth::{self, Token},
     health::{self, ReadinessCheck},
-    listed,
     telemetry::Metrics,
 };
+use bulkhead_transfer::endpoints::{LOST_CHUNKS, PUBLIC_KEY, UNAVAILABLE_CHUNKS};
 use error::AdminError;
 pub use gauges::with_gauges;
 pub use reserved_capacity::ReservedCapacity;
+use routing::ServeEndpoint as _;
 use std::{net::SocketAddr, sync::Arc};
 use tokio::time::Instant;
 
@@ -184,78 +181,73 @@ pub fn routes(admin: AdminState, token: Token, metrics: Metrics) -> Router {
         .route_layer(from_fn_with_state(admin.clone(), fleet::reject_other_fleets));
 
     let health_routes = health::routes(metrics, Arc::clone(&admin.readiness_check));
-    recovery::routes()
+    Router::new()
+        // A layer applies only to the routes before it.
+        .serve(api::PUT_RECOVERY_NOTES, fleet::put_fleet_recovery_notes)
+        .layer(DefaultBodyLimit::max(FLEET_RECOVERY_DATA_BYTES_MAX))
+        .merge(recovery::routes())
+        .merge(disks::routes())
         .merge(restrictions::routes())
         .merge(custom_keys::routes())
         .merge(upgrade::routes())
-        .route(listed!("/admin/v1/form"), post(cell::form_raft_group))
-        .route(listed!("/admin/v1/status"), get(cell::status))
-        .route(listed!("/admin/v1/replica"), get(cell::replica_status))
-        .route(listed!("/admin/v1/fleet"), put(fleet::join))
-        .route(listed!("/admin/v1/holdings"), get(fleet::inventory_digest))
-        .route(listed!("/admin/v1/holdings/accounts"), get(fleet::list_accounts))
-        .route(listed!("/admin/v1/holdings/buckets"), get(fleet::list_buckets))
-        .route(listed!("/admin/v1/holdings/copies"), get(fleet::list_copies))
-        .route(listed!("/admin/v1/holdings/tombstones"), get(fleet::list_tombstones))
-        .route(listed!("/admin/v1/holdings/configuration"), get(fleet::get_fleet_configuration))
-        .route(
-            listed!("/admin/v1/fleet/notes"),
-            put(fleet::put_fleet_recovery_notes).layer(DefaultBodyLimit::max(FLEET_RECOVERY_DATA_BYTES_MAX)),
-        )
-        .route(listed!("/admin/v1/holdings/largest"), get(fleet::list_largest_accounts))
-        .route(listed!("/admin/v1/storage"), get(storage::get_report))
-        .route(listed!("/admin/v1/disks"), post(disks::add))
-        .route(listed!("/admin/v1/disks/remove"), post(disks::remove))
-        .route(listed!("/admin/v1/disks/replace"), post(disks::replace))
-        .route(listed!(bulkhead_transfer::damage::LOST_CHUNKS_PATH), get(damage::list_lost_chunks))
-        .route(listed!(bulkhead_transfer::damage::UNAVAILABLE_CHUNKS_PATH), get(damage::list_unavailable_chunks))
-        .route(listed!("/admin/v1/secrets/rotate"), post(secrets::rotate))
-        .route(listed!("/admin/v1/accounts/{account}/rekey"), post(secrets::rekey_account))
-        .route(listed!("/admin/v1/load"), get(load::get_load))
-        .route(listed!("/admin/v1/jobs"), get(jobs::list))
-        .route(listed!("/admin/v1/changes"), post(audit_log::search))
-        .route(listed!("/admin/v1/probe"), post(probe::create_probe_account))
-        .route(listed!("/admin/v1/lifecycle"), get(lifecycle::get_reports))
-        .route(listed!("/admin/v1/quarantine"), get(quarantine::list))
-        .route(listed!("/admin/v1/quarantine/{shape}"), delete(quarantine::lift))
-        .route(
-            listed!("/admin/v1/drill"),
-            put(faults::enable_faults).get(faults::status).delete(faults::disable_faults),
-        )
-        .route(listed!("/admin/v1/drill/left"), get(faults::list_leftover_buckets))
-        .route(listed!("/admin/v1/drill/fault"), post(faults::inject_fault))
-        .route(listed!("/admin/v1/drill/ballast"), put(faults::set_simulated_usage))
-        .route(listed!("/admin/v1/claims/settle"), post(cell::resolve_claim))
-        .route(listed!("/admin/v1/destinations/check"), post(destinations::check_object_lock))
-        .route(listed!("/admin/v1/accounts/{account}/resend"), post(destinations::resend))
-        .route(listed!("/admin/v1/accounts/{account}/principals"), post(users::principal_ids))
-        .route(listed!("/admin/v1/members"), post(members::add))
-        .route(listed!("/admin/v1/scrub"), post(members::request_scrub))
-        .route(listed!("/admin/v1/voters"), put(members::set_voters))
-        .route(listed!("/admin/v1/accounts/{account}"), get(accounts::get_usage).delete(accounts::delete))
-        .route(listed!("/admin/v1/accounts/{account}/document"), put(accounts::put_desired_state))
-        .route(listed!("/admin/v1/accounts/{account}/locks"), post(locks::find_locks))
-        .route(listed!("/admin/v1/accounts/{account}/usage"), post(usage::for_account))
-        .route(listed!("/admin/v1/usage"), post(usage::for_all_accounts))
-        .route(listed!("/admin/v1/accounts/{account}/purge"), post(purge::continue_purge))
-        .route(
-            listed!("/admin/v1/accounts/{account}/undo-log"),
-            get(rewind::get_undo_log).put(rewind::set_retention_days),
-        )
-        .route(listed!("/admin/v1/accounts/{account}/undo-log/bucket"), put(bucket_history::set_days))
-        .route(listed!("/admin/v1/accounts/{account}/undo-log/erase"), post(bucket_history::erase))
-        .route(listed!("/admin/v1/accounts/{account}/restores"), post(rewind::start))
-        .route(listed!("/admin/v1/accounts/{account}/restores/plan"), post(rewind::preview_rewind))
-        .route(listed!("/admin/v1/accounts/{account}/restores/cancel"), post(rewind::cancel))
-        .route(listed!("/admin/v1/accounts/{account}/timers"), get(paused_actions::get_paused_actions))
-        .route(listed!("/admin/v1/accounts/{account}/timers/confirm"), post(paused_actions::resume_paused_actions))
-        .route(listed!("/admin/v1/accounts/{account}/users"), get(users::list).post(users::change))
-        .route(listed!("/admin/v1/accounts/{account}/access"), post(access::explain))
-        .route(
-            listed!("/admin/v1/accounts/{account}/keys/{key}"),
-            put(accounts::put_access_key).delete(accounts::delete_access_key),
-        )
-        .route(listed!(bulkhead_transfer::ticket::PUBLIC_KEY_PATH), post(secrets::public_key))
+        .serve(api::FORM_RAFT_GROUP, cell::form_raft_group)
+        .serve(api::NODE_STATUS, cell::status)
+        .serve(api::REPLICA_STATUS, cell::replica_status)
+        .serve(api::JOIN_FLEET, fleet::join)
+        .serve(api::INVENTORY_DIGEST, fleet::inventory_digest)
+        .serve(api::STORED_ACCOUNTS, fleet::list_accounts)
+        .serve(api::STORED_BUCKETS, fleet::list_buckets)
+        .serve(api::STORED_COPIES, fleet::list_copies)
+        .serve(api::STORED_TOMBSTONES, fleet::list_tombstones)
+        .serve(api::STORED_CONFIGURATION, fleet::get_fleet_configuration)
+        .serve(api::LARGEST_ACCOUNTS, fleet::list_largest_accounts)
+        .serve(api::NODE_STORAGE, storage::get_report)
+        .serve(LOST_CHUNKS, damage::list_lost_chunks)
+        .serve(UNAVAILABLE_CHUNKS, damage::list_unavailable_chunks)
+        .serve(api::ROTATE_SECRETS, secrets::rotate)
+        .serve(api::REKEY_ACCOUNT, secrets::rekey_account)
+        .serve(api::NODE_LOAD, load::get_load)
+        .serve(api::NODE_JOBS, jobs::list)
+        .serve(api::SEARCH_JOURNAL, audit_log::search)
+        .serve(api::PROBE_ACCOUNT_KEY, probe::create_probe_account)
+        .serve(api::LIFECYCLE_RESULTS, lifecycle::get_reports)
+        .serve(api::QUARANTINED_REQUESTS, quarantine::list)
+        .serve(api::LIFT_QUARANTINE, quarantine::lift)
+        .serve(api::ALLOW_FAULTS, faults::enable_faults)
+        .serve(api::FAULT_STATUS, faults::status)
+        .serve(api::DISALLOW_FAULTS, faults::disable_faults)
+        .serve(api::LEFTOVER_BUCKETS, faults::list_leftover_buckets)
+        .serve(api::INJECT_FAULT, faults::inject_fault)
+        .serve(api::SET_SIMULATED_USAGE, faults::set_simulated_usage)
+        .serve(api::RESOLVE_CLAIM, cell::resolve_claim)
+        .serve(api::CHECK_DESTINATION, destinations::check_object_lock)
+        .serve(api::RESEND_REPLICAS, destinations::resend)
+        .serve(api::PRINCIPAL_IDS, users::principal_ids)
+        .serve(api::ADD_LEARNER, members::add)
+        .serve(api::SCRUB, members::request_scrub)
+        .serve(api::SET_VOTERS, members::set_voters)
+        .serve(api::ACCOUNT_USAGE, accounts::get_usage)
+        .serve(api::DELETE_ACCOUNT, accounts::delete)
+        .serve(api::PUT_ACCOUNT, accounts::put_desired_state)
+        .serve(api::FIND_LOCKS, locks::find_locks)
+        .serve(api::USAGE_HISTORY, usage::for_account)
+        .serve(api::USAGE_HISTORY_PAGE, usage::for_all_accounts)
+        .serve(api::PURGE_ACCOUNT, purge::continue_purge)
+        .serve(api::UNDO_LOG, rewind::get_undo_log)
+        .serve(api::SET_UNDO_DAYS, rewind::set_retention_days)
+        .serve(api::SET_BUCKET_UNDO_DAYS, bucket_history::set_days)
+        .serve(api::ERASE_HISTORY, bucket_history::erase)
+        .serve(api::BEGIN_REWIND, rewind::start)
+        .serve(api::PLAN_REWIND, rewind::preview_rewind)
+        .serve(api::CANCEL_REWIND, rewind::cancel)
+        .serve(api::PAUSED_ACTIONS, paused_actions::get_paused_actions)
+        .serve(api::RESUME_PAUSED_ACTIONS, paused_actions::resume_paused_actions)
+        .serve(api::USERS, users::list)
+        .serve(api::CHANGE_USERS, users::change)
+        .serve(api::EXPLAIN_ACCESS, access::explain)
+        .serve(api::PUT_KEY, accounts::put_access_key)
+        .serve(api::DELETE_KEY, accounts::delete_access_key)
+        .serve(PUBLIC_KEY, secrets::public_key)
         .route_layer(from_fn_with_state(admin.clone(), fleet::reject_other_fleets))
         .route_layer(from_fn_with_state(Arc::<[Token]>::from([token]), auth::require_token))
         .merge(transfer_routes.route_layer(from_fn_with_state(auth_state, tickets::authenticate)))

@@ -2,7 +2,6 @@
 //! all lifecycle rules).
 
 use super::{AdminState, error::AdminError};
-use axum::{Json, extract::State};
 use bulkhead_cell_index::{
     bookkeeping::{LifecyclePass, LifecycleReport, LifecycleRuleReport},
     record::BucketId,
@@ -14,8 +13,8 @@ use bulkhead_model::{
 };
 use bulkhead_raft_store::{StateReader, StoreError};
 
-pub(super) async fn get_reports(State(admin): State<AdminState>) -> Result<Json<CellLifecycle>, AdminError> {
-    Ok(Json(admin.run_linearizable_read(|view| build_lifecycle_report(view, RULES_PER_RESPONSE_MAX)).await?))
+pub(super) async fn get_reports(admin: AdminState) -> Result<CellLifecycle, AdminError> {
+    admin.run_linearizable_read(|view| build_lifecycle_report(view, RULES_PER_RESPONSE_MAX)).await
 }
 
 /// Returns the last lifecycle pass and the results for each bucket that has rules, with at most `max_rules` rules in

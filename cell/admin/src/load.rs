@@ -1,14 +1,13 @@
 //! `GET /admin/v1/load`: the load of this node, and the accounts whose requests are queued or rejected.
 
-use super::AdminState;
-use axum::{Json, extract::State};
+use super::{AdminState, error::AdminError};
 use bulkhead_cell_admission::{AccountAdmissionStats, AdmissionLoad};
 use bulkhead_model::{
     AccountId,
     api::cell::{AccountLoad, NodeLoad},
 };
 
-pub(super) async fn get_load(State(admin): State<AdminState>) -> Json<NodeLoad> {
+pub(super) async fn get_load(admin: AdminState) -> Result<NodeLoad, AdminError> {
     let AdmissionLoad {
         enabled: is_isolation_enabled,
         concurrency_limit: limit_units,
@@ -22,7 +21,7 @@ pub(super) async fn get_load(State(admin): State<AdminState>) -> Json<NodeLoad> 
         top_accounts: accounts,
     } = admin.admission.load();
     let rejected = rejected.into_iter().map(|(reason, count)| (reason.name(), count)).chain(over_limit_counts);
-    Json(NodeLoad {
+    Ok(NodeLoad {
         node: admin.properties.node,
         is_isolation_enabled,
         concurrency_limit_units: limit_units,

@@ -4,16 +4,7 @@
 //! The search reads every version in the account's buckets that have Object Lock enabled. Each call reads a limited
 //! number of versions and returns a continuation token.
 
-use super::{
-    AdminState,
-    accounts::{parse_id, parse_json},
-    error::AdminError,
-};
-use axum::{
-    Json,
-    body::Bytes,
-    extract::{Path, State},
-};
+use super::{AdminState, error::AdminError};
 use bulkhead_cell_index::{
     list::version_scan::{self, VersionScanPosition},
     move_state,
@@ -30,23 +21,19 @@ use bulkhead_raft_store::{StateReader, StoreError};
 use bulkhead_transfer::AccountPresence;
 
 pub(super) async fn find_locks(
-    State(admin): State<AdminState>,
-    Path(account): Path<String>,
-    body: Bytes,
-) -> Result<Json<AccountLocks>, AdminError> {
-    let account = parse_id(&account)?;
-    let FindLocks { after } = parse_json(&body)?;
+    admin: AdminState,
+    account: AccountId,
+    FindLocks { after }: FindLocks,
+) -> Result<AccountLocks, AdminError> {
     let invalid_token =
         |after: &String| AdminError::InvalidRequest(format!("{after:?} is not a valid continuation token"));
     let after =
         after.map(|after| VersionScanPosition::parse(&after).ok_or_else(|| invalid_token(&after))).transpose()?;
-    Ok(Json(
-        admin
-            .run_linearizable_read(move |view| {
-                search_page_for_locks(view, account, after.as_ref(), LIFECYCLE_ROWS_PER_PAGE)
-            })
-            .await?,
-    ))
+    admin
+        .run_linearizable_read(move |view| {
+            search_page_for_locks(view, account, after.as_ref(), LIFECYCLE_ROWS_PER_PAGE)
+        })
+        .await
 }
 
 /// Examines up to `max_versions` versions that follow `after`.

@@ -1,18 +1,14 @@
 //! Admin calls that change the membership of the cell's Raft group by adding nodes and replacing voters. These calls
 //! run on the leader, and the control plane decides when to make them.
 
-use super::{AdminState, accounts::parse_json, error::AdminError};
-use axum::{Json, body::Bytes, extract::State};
+use super::{AdminState, error::AdminError};
 use bulkhead_model::api::cell::{Member, ScrubProgress, ScrubRequest, SetMembers};
-use http::StatusCode;
 use std::collections::BTreeSet;
 
-/// `POST /admin/v1/members`
-pub(super) async fn add(State(admin): State<AdminState>, body: Bytes) -> Result<StatusCode, AdminError> {
-    let member: Member = parse_json(&body)?;
+pub(super) async fn add(admin: AdminState, member: Member) -> Result<(), AdminError> {
     reject_if_standalone(&admin)?;
     admin.await_membership_change(admin.index.replica().add_learner(&member)).await?;
-    Ok(StatusCode::NO_CONTENT)
+    Ok(())
 }
 
 /// Rejects a call that would add nodes or disks to a standalone cell. It keeps one copy of each chunk, so it could not
@@ -26,19 +22,19 @@ pub(super) fn reject_if_standalone(admin: &AdminState) -> Result<(), AdminError>
     Err(AdminError::InvalidRequest(message.into()))
 }
 
-/// `POST /admin/v1/scrub`: requests a full-speed scrub of this node before another node is replaced, and reports
+/// Requests a full-speed scrub of this node before another node is replaced, and reports
 /// whether it has finished. Unlike the other calls in this file, it may be sent to any node.
 pub(super) async fn request_scrub(
-    State(admin): State<AdminState>,
-    body: Bytes,
-) -> Result<Json<ScrubProgress>, AdminError> {
-    let ScrubRequest { new_node } = parse_json(&body)?;
-    Ok(Json(ScrubProgress { finished: admin.job_state.request_scrub(new_node) }))
+    admin: AdminState,
+    ScrubRequest { new_node }: ScrubRequest,
+) -> Result<ScrubProgress, AdminError> {
+    Ok(ScrubProgress { finished: admin.job_state.request_scrub(new_node) })
 }
 
-/// `PUT /admin/v1/voters`
-pub(super) async fn set_voters(State(admin): State<AdminState>, body: Bytes) -> Result<StatusCode, AdminError> {
-    let SetMembers { members: voters } = parse_json(&body)?;
+pub(super) async fn set_voters(
+    admin: AdminState,
+    SetMembers { members: voters }: SetMembers,
+) -> Result<(), AdminError> {
     if admin.properties.erasure_scheme.is_some() {
         let replica_status = admin.index.replica().status();
         let members_after = replica_status
@@ -57,7 +53,7 @@ pub(super) async fn set_voters(State(admin): State<AdminState>, body: Bytes) -> 
     }
 
     admin.await_membership_change(admin.index.replica().set_members(&voters)).await?;
-    Ok(StatusCode::NO_CONTENT)
+    Ok(())
 }
 
 #[cfg(test)]

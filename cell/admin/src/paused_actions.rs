@@ -2,11 +2,7 @@
 //! failover or recovery, and resumes them when an operator confirms them. Also lists the KMS keys that are pending
 //! deletion.
 
-use super::{AdminState, error::AdminError, rewind::parse_account_and_get_view};
-use axum::{
-    Json,
-    extract::{Path, State},
-};
+use super::{AdminState, error::AdminError, rewind::view_of_account};
 use bulkhead_cell_index::{
     account_scan,
     command::Command,
@@ -23,20 +19,17 @@ use bulkhead_model::{
 };
 use bulkhead_raft_store::StoreError;
 
-pub(super) async fn get_paused_actions(
-    State(admin): State<AdminState>,
-    Path(account): Path<String>,
-) -> Result<Json<PausedActions>, AdminError> {
-    let (account, _) = parse_account_and_get_view(&admin, &account).await?;
-    Ok(Json(admin.run_linearizable_read(move |view| load_paused_actions(view, account)).await?))
+pub(super) async fn get_paused_actions(admin: AdminState, account: AccountId) -> Result<PausedActions, AdminError> {
+    view_of_account(&admin, account).await?;
+    admin.run_linearizable_read(move |view| load_paused_actions(view, account)).await
 }
 
 pub(super) async fn resume_paused_actions(
-    State(admin): State<AdminState>,
-    Path(account_param): Path<String>,
-    Json(ResumePausedActions { bucket, restore_access, object_access_only }): Json<ResumePausedActions>,
-) -> Result<Json<PausedActions>, AdminError> {
-    let (account, view) = parse_account_and_get_view(&admin, &account_param).await?;
+    admin: AdminState,
+    account: AccountId,
+    ResumePausedActions { bucket, restore_access, object_access_only }: ResumePausedActions,
+) -> Result<PausedActions, AdminError> {
+    let view = view_of_account(&admin, account).await?;
     if let Some(name) = &bucket
         && keys::buckets::by_name(name).get(view.reader())?.is_none_or(|bucket| bucket.owner != account)
     {
@@ -54,7 +47,7 @@ pub(super) async fn resume_paused_actions(
     };
 
     admin.execute(command).await?;
-    get_paused_actions(State(admin), Path(account_param)).await
+    get_paused_actions(admin, account).await
 }
 
 fn load_paused_actions(view: &IndexView, account: AccountId) -> Result<PausedActions, StoreError> {

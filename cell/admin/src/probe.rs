@@ -2,7 +2,6 @@
 //! availability) unless they exist, and returns the account's secret access key.
 
 use super::{AdminState, error::AdminError};
-use axum::{Json, extract::State};
 use bulkhead_cell_index::{
     command::{Command, Rejection, SetAccount},
     record::{Account, AccountSettingsRecord, RateLimitsRecord},
@@ -15,9 +14,7 @@ use bulkhead_model::{
     probe,
 };
 
-pub(super) async fn create_probe_account(
-    State(admin): State<AdminState>,
-) -> Result<Json<PlaintextSecretKey>, AdminError> {
+pub(super) async fn create_probe_account(admin: AdminState) -> Result<PlaintextSecretKey, AdminError> {
     let account = AccountId::PROBE;
     let key = probe::access_key_id();
     let name = probe::bucket_name(&admin.properties.cell);
@@ -59,5 +56,5 @@ pub(super) async fn create_probe_account(
         admin.execute(Command::PutCredential { key, credential }).await?;
     }
 
-    Ok(Json(PlaintextSecretKey { secret_access_key: secret }))
+    Ok(PlaintextSecretKey { secret_access_key: secret })
 }

@@ -1,13 +1,10 @@
 //! `POST /admin/v1/accounts/{account}/purge?epoch=N`: deletes all data of a suspended account.
 
-use super::{AdminState, accounts::parse_id, error::AdminError};
-use axum::{
-    Json,
-    extract::{Path, Query, State},
-};
+use super::{AdminState, error::AdminError};
+use axum::extract::Query;
 use bulkhead_cell_index::{command::Command, identity::AccountConfigChange, queue::read};
 use bulkhead_cell_jobs::purge::PurgeProgress;
-use bulkhead_model::{Epoch, api::cell::AccountPurgeStatus};
+use bulkhead_model::{AccountId, Epoch, api::cell::AccountPurgeStatus};
 use serde::Deserialize;
 
 /// Query parameters with which the control plane confirms that the account was deleted. A suspension alone is not a
@@ -20,11 +17,9 @@ pub(super) struct PurgeQuery {
 
 /// Continues the purge and reports its progress. The caller repeats the call until the purge has finished.
 pub(super) async fn continue_purge(
-    State(admin): State<AdminState>,
-    Path(account): Path<String>,
-    Query(PurgeQuery { epoch }): Query<PurgeQuery>,
-) -> Result<Json<AccountPurgeStatus>, AdminError> {
-    let account = parse_id(&account)?;
+    admin: AdminState,
+    (account, Query(PurgeQuery { epoch })): (AccountId, Query<PurgeQuery>),
+) -> Result<AccountPurgeStatus, AdminError> {
     let view = admin.index.linearizable_view(admin.deadline()).await?;
     let served_epoch = view.account(account)?.ok_or(AdminError::NoSuchAccount)?.epoch;
 
@@ -56,12 +51,12 @@ pub(super) async fn continue_purge(
     let progress = admin.purge_requests.request(account, admin.env.clock.now());
     let PurgeProgress { deleted_versions, last_deleted_bucket: last_bucket, locked_versions, is_finished, .. } =
         progress;
-    Ok(Json(AccountPurgeStatus {
+    Ok(AccountPurgeStatus {
         deleted_versions,
         last_bucket,
         remaining_buckets: bucket_count,
         locked_versions: if is_finished { locked_versions } else { 0 },
-    }))
+    })
 }
 
 #[cfg(test)]

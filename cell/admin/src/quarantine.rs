@@ -2,25 +2,18 @@
 //! blocks requests that have the same shape as one that was running when a process crashed.
 
 use super::{AdminState, error::AdminError};
-use axum::{
-    Json,
-    extract::{Path, State},
-};
 use bulkhead_cell_admission::quarantine::{EnforcementScope, QuarantinedShape};
 use bulkhead_model::api::cell::{QuarantineScope, QuarantinedRequest};
-use http::StatusCode;
 
-/// `GET /admin/v1/quarantine`
-pub(super) async fn list(State(admin): State<AdminState>) -> Json<Vec<QuarantinedRequest>> {
-    Json(admin.quarantine.quarantined_shapes().into_iter().map(to_api).collect())
+pub(super) async fn list(admin: AdminState) -> Result<Vec<QuarantinedRequest>, AdminError> {
+    Ok(admin.quarantine.quarantined_shapes().into_iter().map(to_api).collect())
 }
 
-/// `DELETE /admin/v1/quarantine/{shape}`: lifts the quarantine on this node immediately, and on the other nodes within
-/// seconds.
-pub(super) async fn lift(State(admin): State<AdminState>, Path(shape): Path<String>) -> Result<StatusCode, AdminError> {
+/// Lifts the quarantine on this node immediately, and on the other nodes within seconds.
+pub(super) async fn lift(admin: AdminState, shape: String) -> Result<(), AdminError> {
     let hash = u64::from_str_radix(&shape, 16)
         .map_err(|_| AdminError::InvalidRequest(format!("invalid request shape {shape:?}: expected 16 hex digits")))?;
-    if admin.quarantine.lift(hash) { Ok(StatusCode::NO_CONTENT) } else { Err(AdminError::NotQuarantined) }
+    if admin.quarantine.lift(hash) { Ok(()) } else { Err(AdminError::NotQuarantined) }
 }
 
 fn to_api(shape: QuarantinedShape) -> QuarantinedRequest {

@@ -6,68 +6,71 @@
 
 use super::{
     AdminState,
-    accounts::{parse_id, parse_json, to_set_account_command},
+    accounts::to_set_account_command,
     error::AdminError,
     fleet::PageQuery,
+    routing::{ServeEndpoint as _, parse_id},
 };
-use axum::{
-    Json, Router,
-    body::Bytes,
-    extract::{Path, Query, State},
-    routing::{get, post, put},
-};
+use axum::{Router, extract::Query};
 use bulkhead_cell_index::{
     cell_recovery::{self, RecoveryCommand},
     command::{Command, CommandEnvelope},
     format, inventory,
 };
 use bulkhead_model::{
-    Timestamp,
-    api::cell::{INVENTORY_PAGE_ACCOUNTS_MAX, IndexCopyStatus, IndexRecovery, RecoverIndex, UncheckedAccount},
+    AccountId, NodeId, Timestamp,
+    api::cell::{
+        AccountDocument, CLEAR_EXPULSION, EXPEL_NODES, FINISH_RECOVERY, FreshnessMarker, INDEX_COPY_STATUS,
+        INVENTORY_PAGE_ACCOUNTS_MAX, IndexCopyStatus, IndexRecovery, LATEST_RECOVERY, MARK_ACCOUNT_CHECKED,
+        RECOVER_INDEX, RESUME_RECOVERED_ACCOUNT, RecoverIndex, UNCHECKED_ACCOUNTS, UncheckedAccount,
+        WRITE_FRESHNESS_MARKER,
+    },
 };
-use bulkhead_service::listed;
 use bulkhead_transfer::{
+    endpoints::{EXPELLED_INDEX, EXPELLED_KEY},
     ticket::PublicKey,
-    unsent_writes::{EXPELLED_INDEX_PATH, EXPELLED_KEY_PATH, ExpelledIndexSummary},
+    unsent_writes::ExpelledIndexSummary,
 };
-use http::StatusCode;
 
 pub(super) fn routes() -> Router<AdminState> {
     Router::new()
-        .route(listed!("/admin/v1/recovery"), post(start_recovery).get(get_latest_recovery))
-        .route(listed!("/admin/v1/recovery/index"), get(get_index_status))
-        .route(listed!("/admin/v1/recovery/expel"), post(expel).delete(clear_expulsion))
-        .route(listed!(EXPELLED_INDEX_PATH), get(get_expelled_index))
-        .route(listed!(EXPELLED_KEY_PATH), get(get_expelled_node_public_key))
-        .route(listed!("/admin/v1/recovery/accounts/{account}"), put(resume_account).delete(mark_account_checked))
-        .route(listed!("/admin/v1/recovery/checkpoint"), put(write_freshness_marker))
-        .route(listed!("/admin/v1/recovery/finish"), post(finish_recovery))
-        .route(listed!("/admin/v1/holdings/unchecked"), get(list_unchecked_accounts))
+        .serve(RECOVER_INDEX, start_recovery)
+        .serve(LATEST_RECOVERY, get_latest_recovery)
+        .serve(INDEX_COPY_STATUS, get_index_status)
+        .serve(EXPEL_NODES, expel)
+        .serve(CLEAR_EXPULSION, clear_expulsion)
+        .serve(EXPELLED_INDEX, get_expelled_index)
+        .serve(EXPELLED_KEY, get_expelled_node_public_key)
+        .serve(RESUME_RECOVERED_ACCOUNT, resume_account)
+        .serve(MARK_ACCOUNT_CHECKED, mark_account_checked)
+        .serve(WRITE_FRESHNESS_MARKER, write_freshness_marker)
+        .serve(FINISH_RECOVERY, finish_recovery)
+        .serve(UNCHECKED_ACCOUNTS, list_unchecked_accounts)
 }
 
-async fn get_index_status(State(admin): State<AdminState>) -> Result<Json<IndexCopyStatus>, AdminError> {
+async fn get_index_status(admin: AdminState) -> Result<IndexCopyStatus, AdminError> {
     let replica = admin.index.replica();
     let log_end = replica.log_end().await?;
-    Ok(Json(IndexCopyStatus {
+    Ok(IndexCopyStatus {
         last_log_id: log_end,
         log_outline: Some(replica.log_outline().await?),
         last_change_at: admin.index.local_view().last_command_time()?,
         is_damaged: replica.damage_reason().is_some(),
         voter_sets: replica.voter_sets(),
-    }))
+    })
 }
 
-async fn expel(State(admin): State<AdminState>, body: Bytes) -> Result<StatusCode, AdminError> {
-    admin.await_membership_change(admin.index.replica().expel(parse_json(&body)?)).await?;
-    Ok(StatusCode::NO_CONTENT)
+async fn expel(admin: AdminState, nodes: Vec<NodeId>) -> Result<(), AdminError> {
+    admin.await_membership_change(admin.index.replica().expel(nodes)).await?;
+    Ok(())
 }
 
-async fn clear_expulsion(State(admin): State<AdminState>) -> Result<StatusCode, AdminError> {
+async fn clear_expulsion(admin: AdminState) -> Result<(), AdminError> {
     admin.await_membership_change(admin.index.replica().clear_own_expulsion()).await?;
-    Ok(StatusCode::NO_CONTENT)
+    Ok(())
 }
 
-async fn get_expelled_index(State(admin): State<AdminState>) -> Result<Json<ExpelledIndexSummary>, AdminError> {
+async fn get_expelled_index(admin: AdminState) -> Result<ExpelledIndexSummary, AdminError> {
     let local_view = admin.index.with_expelled_state().await?.local_view();
     let last_changed_at = local_view.last_command_time()?;
     let (accounts, copies) = admin
@@ -75,15 +78,17 @@ async fn get_expelled_index(State(admin): State<AdminState>) -> Result<Json<Expe
             Ok((inventory::account_ids(view.reader())?, inventory::account_ids_with_copies(view.reader())?))
         })
         .await?;
-    Ok(Json(ExpelledIndexSummary { accounts, copies, last_changed_at }))
+    Ok(ExpelledIndexSummary { accounts, copies, last_changed_at })
 }
 
-async fn get_expelled_node_public_key(State(admin): State<AdminState>) -> Json<PublicKey> {
-    Json(admin.transfer_service.expelled_node_public_key())
+async fn get_expelled_node_public_key(admin: AdminState) -> Result<PublicKey, AdminError> {
+    Ok(admin.transfer_service.expelled_node_public_key())
 }
 
-async fn start_recovery(State(admin): State<AdminState>, body: Bytes) -> Result<StatusCode, AdminError> {
-    let RecoverIndex { term, members, expelled, at: recovered_at } = parse_json(&body)?;
+async fn start_recovery(
+    admin: AdminState,
+    RecoverIndex { term, members, expelled, at: recovered_at }: RecoverIndex,
+) -> Result<(), AdminError> {
     let command = Command::Recovery(RecoveryCommand::Begin { at: recovered_at, expelled_nodes: expelled });
     // The command's timestamp is zero, so it is applied at the time of the last change in the surviving index.
     let envelope = CommandEnvelope {
@@ -101,37 +106,31 @@ async fn start_recovery(State(admin): State<AdminState>, body: Bytes) -> Result<
             format::encode(&envelope).into(),
         ))
         .await?;
-    Ok(StatusCode::NO_CONTENT)
+    Ok(())
 }
 
-async fn write_freshness_marker(State(admin): State<AdminState>, body: Bytes) -> Result<StatusCode, AdminError> {
-    execute_recovery_command(&admin, RecoveryCommand::StoreFreshnessMarker(parse_json(&body)?)).await
+async fn write_freshness_marker(admin: AdminState, marker: FreshnessMarker) -> Result<(), AdminError> {
+    execute_recovery_command(&admin, RecoveryCommand::StoreFreshnessMarker(marker)).await
 }
 
-async fn get_latest_recovery(State(admin): State<AdminState>) -> Result<Json<Option<IndexRecovery>>, AdminError> {
-    Ok(Json(admin.run_linearizable_read(|view| cell_recovery::latest_recovery(view.reader())).await?))
+async fn get_latest_recovery(admin: AdminState) -> Result<Option<IndexRecovery>, AdminError> {
+    admin.run_linearizable_read(|view| cell_recovery::latest_recovery(view.reader())).await
 }
 
 async fn list_unchecked_accounts(
-    State(admin): State<AdminState>,
+    admin: AdminState,
     Query(PageQuery { after }): Query<PageQuery>,
-) -> Result<Json<Vec<UncheckedAccount>>, AdminError> {
+) -> Result<Vec<UncheckedAccount>, AdminError> {
     let after = after.map(|after| parse_id(&after)).transpose()?;
-    Ok(Json(
-        admin
-            .run_linearizable_read(move |view| {
-                cell_recovery::unchecked_accounts(view.reader(), after, INVENTORY_PAGE_ACCOUNTS_MAX)
-            })
-            .await?,
-    ))
+    admin
+        .run_linearizable_read(move |view| {
+            cell_recovery::unchecked_accounts(view.reader(), after, INVENTORY_PAGE_ACCOUNTS_MAX)
+        })
+        .await
 }
 
-async fn resume_account(
-    State(admin): State<AdminState>,
-    Path(account): Path<String>,
-    body: Bytes,
-) -> Result<StatusCode, AdminError> {
-    let account = Box::new(to_set_account_command(&admin, parse_id(&account)?, parse_json(&body)?)?);
+async fn resume_account(admin: AdminState, account: AccountId, document: AccountDocument) -> Result<(), AdminError> {
+    let account = Box::new(to_set_account_command(&admin, account, document)?);
     execute_recovery_command(
         &admin,
         RecoveryCommand::ResumeAccount { account, day_length_ms: admin.node_context.day_length.day_length().millis() },
@@ -139,18 +138,15 @@ async fn resume_account(
     .await
 }
 
-async fn mark_account_checked(
-    State(admin): State<AdminState>,
-    Path(account): Path<String>,
-) -> Result<StatusCode, AdminError> {
-    execute_recovery_command(&admin, RecoveryCommand::MarkChecked { account: parse_id(&account)? }).await
+async fn mark_account_checked(admin: AdminState, account: AccountId) -> Result<(), AdminError> {
+    execute_recovery_command(&admin, RecoveryCommand::MarkChecked { account }).await
 }
 
-async fn finish_recovery(State(admin): State<AdminState>) -> Result<StatusCode, AdminError> {
+async fn finish_recovery(admin: AdminState) -> Result<(), AdminError> {
     execute_recovery_command(&admin, RecoveryCommand::Finish).await
 }
 
-async fn execute_recovery_command(admin: &AdminState, command: RecoveryCommand) -> Result<StatusCode, AdminError> {
+async fn execute_recovery_command(admin: &AdminState, command: RecoveryCommand) -> Result<(), AdminError> {
     admin.execute(Command::Recovery(command)).await?;
-    Ok(StatusCode::NO_CONTENT)
+    Ok(())
 }

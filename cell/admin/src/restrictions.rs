@@ -1,11 +1,15 @@
 //! Exchanges the restrictions of accounts with the control plane, and applies them when a copy of an account is
 //! activated. A restriction records a change, such as revoked access, that a failover or recovery must not undo.
 
-use super::{AdminState, accounts::parse_id, error::AdminError, fleet::PageQuery};
+use super::{
+    AdminState,
+    error::AdminError,
+    fleet::PageQuery,
+    routing::{ServeEndpoint as _, parse_id},
+};
 use axum::{
-    Json, Router,
-    extract::{DefaultBodyLimit, Path, Query, State},
-    routing::{get, post},
+    Router,
+    extract::{DefaultBodyLimit, Query},
 };
 use bulkhead_cell_index::{
     command::Command,
@@ -17,43 +21,34 @@ use bulkhead_cell_limits::{ACCOUNTS_NEEDING_ACTION_MAX, RESTRICTIONS_BODY_BYTES_
 use bulkhead_cell_transfer::replicas::all_replication_queues;
 use bulkhead_model::{
     AccountId,
-    api::cell::{AccountRestrictions, AccountsNeedingAction, ActivateCopy},
+    api::cell::{
+        ACTIVATE_COPY, AccountRestrictions, AccountsNeedingAction, ActivateCopy, LOCAL_RESTRICTIONS,
+        MERGE_RESTRICTIONS, RESTRICTIONS, STORED_RESTRICTIONS,
+    },
     restrictions::Restrictions,
 };
 use bulkhead_raft_store::StoreError;
-use bulkhead_service::listed;
-use http::StatusCode;
 use std::collections::BTreeSet;
 
 pub(super) fn routes() -> Router<AdminState> {
     Router::new()
-        .route(listed!("/admin/v1/holdings/restrictions"), get(list))
-        .route(listed!("/admin/v1/recovery/restrictions"), get(list_local))
-        .route(listed!("/admin/v1/accounts/{account}/restrictions"), get(get_for_account).post(merge))
-        .route(listed!("/admin/v1/accounts/{account}/activation"), post(activate_copy))
+        .serve(STORED_RESTRICTIONS, list)
+        .serve(LOCAL_RESTRICTIONS, list_local)
+        .serve(RESTRICTIONS, get_for_account)
+        .serve(MERGE_RESTRICTIONS, merge)
+        .serve(ACTIVATE_COPY, activate_copy)
         .layer(DefaultBodyLimit::max(RESTRICTIONS_BODY_BYTES_MAX))
 }
 
-async fn get_for_account(
-    State(admin): State<AdminState>,
-    Path(account): Path<AccountId>,
-) -> Result<Json<Restrictions>, AdminError> {
-    Ok(Json(admin.run_linearizable_read(move |view| restrictions::load(view.reader(), account)).await?))
+async fn get_for_account(admin: AdminState, account: AccountId) -> Result<Restrictions, AdminError> {
+    admin.run_linearizable_read(move |view| restrictions::load(view.reader(), account)).await
 }
 
-async fn merge(
-    State(admin): State<AdminState>,
-    Path(account): Path<AccountId>,
-    Json(incoming): Json<Restrictions>,
-) -> Result<StatusCode, AdminError> {
+async fn merge(admin: AdminState, account: AccountId, incoming: Restrictions) -> Result<(), AdminError> {
     execute_restriction_command(&admin, account, RestrictionCommand::Merge(incoming)).await
 }
 
-async fn activate_copy(
-    State(admin): State<AdminState>,
-    Path(account): Path<AccountId>,
-    Json(activation): Json<ActivateCopy>,
-) -> Result<StatusCode, AdminError> {
+async fn activate_copy(admin: AdminState, account: AccountId, activation: ActivateCopy) -> Result<(), AdminError> {
     execute_restriction_command(
         &admin,
         account,
@@ -66,31 +61,31 @@ async fn execute_restriction_command(
     admin: &AdminState,
     account: AccountId,
     mut command: RestrictionCommand,
-) -> Result<StatusCode, AdminError> {
+) -> Result<(), AdminError> {
     crate::upgrade::omit_undo_log_grants(admin, &mut command).await?;
     admin.execute(Command::Restriction(account, command)).await?;
-    Ok(StatusCode::NO_CONTENT)
+    Ok(())
 }
 
 async fn list(
-    State(admin): State<AdminState>,
+    admin: AdminState,
     Query(PageQuery { after }): Query<PageQuery>,
-) -> Result<Json<Vec<AccountRestrictions>>, AdminError> {
+) -> Result<Vec<AccountRestrictions>, AdminError> {
     let after = after.map(|after| parse_id(&after)).transpose()?;
-    Ok(Json(admin.run_linearizable_read(move |view| read_page(view, after)).await?))
+    admin.run_linearizable_read(move |view| read_page(view, after)).await
 }
 
 /// Lists restrictions from this node's local index. This needs no Raft leader, so it also works on a node that a
 /// recovery has expelled.
 async fn list_local(
-    State(admin): State<AdminState>,
+    admin: AdminState,
     Query(PageQuery { after }): Query<PageQuery>,
-) -> Result<Json<Vec<AccountRestrictions>>, AdminError> {
+) -> Result<Vec<AccountRestrictions>, AdminError> {
     let after = after.map(|after| parse_id(&after)).transpose()?;
     let is_expelled = admin.index.replica().is_expelled();
     let view =
         if is_expelled { admin.index.with_expelled_state().await?.local_view() } else { admin.index.local_view() };
-    Ok(Json(admin.run_read_on_view(view, move |view| read_page(view, after)).await?))
+    admin.run_read_on_view(view, move |view| read_page(view, after)).await
 }
 
 fn read_page(view: &IndexView, mut after: Option<AccountId>) -> Result<Vec<AccountRestrictions>, StoreError> {

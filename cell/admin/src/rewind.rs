@@ -1,11 +1,7 @@
 //! `/admin/v1/accounts/{account}/undo-log` and `/restores`: reports how far back an account can be rewound, and rewinds
 //! it.
 
-use super::{AdminState, accounts::parse_id, error::AdminError};
-use axum::{
-    Json,
-    extract::{Path, State},
-};
+use super::{AdminState, error::AdminError};
 use bulkhead_cell_index::{
     command::Command,
     keys, move_state,
@@ -25,22 +21,14 @@ use bulkhead_model::{
 };
 use bulkhead_transfer::AccountPresence;
 
-/// Parses the account id, and returns it with a view of the index. Fails unless the cell serves the account.
-pub(super) async fn parse_account_and_get_view(
-    admin: &AdminState,
-    account: &str,
-) -> Result<(AccountId, IndexView), AdminError> {
-    let account = parse_id(account)?;
+/// Returns a view of the index. Fails unless the cell serves the account.
+pub(super) async fn view_of_account(admin: &AdminState, account: AccountId) -> Result<IndexView, AdminError> {
     let view = admin.index.linearizable_view(admin.deadline()).await?;
     view.account_epoch(account)?.ok_or(AdminError::NoSuchAccount)?;
-    Ok((account, view))
+    Ok(view)
 }
 
-pub(super) async fn get_undo_log(
-    State(admin): State<AdminState>,
-    Path(account): Path<String>,
-) -> Result<Json<UndoLogStatus>, AdminError> {
-    let account = parse_id(&account)?;
+pub(super) async fn get_undo_log(admin: AdminState, account: AccountId) -> Result<UndoLogStatus, AdminError> {
     let view = admin.index.linearizable_view(admin.deadline()).await?;
 
     // Also accept a fenced account, because a move may fence it briefly while a client polls this endpoint for the
@@ -56,7 +44,7 @@ pub(super) async fn get_undo_log(
     let now = admin.env.clock.wall_time();
     let window = undo::window(reader, account)?;
     let log = keys::undo::log(account).get(reader)?.unwrap_or_default();
-    Ok(Json(UndoLogStatus {
+    Ok(UndoLogStatus {
         days: window.map_or(0, |window| window.days),
         is_default: keys::accounts::undo_days(account).get(reader)?.is_none(),
         earliest: undo::retention_window(reader, account)?.map(|window| window.earliest_time(now)),
@@ -65,7 +53,7 @@ pub(super) async fn get_undo_log(
         records: log.size.records,
         rewind: keys::undo::latest_rewind(account).get(reader)?.map(to_rewind_status),
         buckets: super::bucket_history::statuses(reader, account, now)?,
-    }))
+    })
 }
 
 fn to_rewind_status(rewind: Rewind) -> RewindStatus {
@@ -101,18 +89,18 @@ fn to_rewind_status(rewind: Rewind) -> RewindStatus {
 }
 
 pub(super) async fn set_retention_days(
-    State(admin): State<AdminState>,
-    Path(account_param): Path<String>,
-    Json(SetUndoDays { days }): Json<SetUndoDays>,
-) -> Result<Json<UndoLogStatus>, AdminError> {
+    admin: AdminState,
+    account: AccountId,
+    SetUndoDays { days }: SetUndoDays,
+) -> Result<UndoLogStatus, AdminError> {
     if let Some(days) = days.filter(|days| *days > UNDO_DAYS_MAX) {
         return Err(AdminError::InvalidRequest(format!(
             "undo log retention must be 0 to {UNDO_DAYS_MAX} days, not {days}"
         )));
     }
-    let (account, _) = parse_account_and_get_view(&admin, &account_param).await?;
+    view_of_account(&admin, account).await?;
     admin.execute(Command::Undo(UndoCommand::SetDays { account, days })).await?;
-    get_undo_log(State(admin), Path(account_param)).await
+    get_undo_log(admin, account).await
 }
 
 /// Validates the time, bucket and prefix of a rewind. An error describes the allowed values.
@@ -144,11 +132,11 @@ fn validate_target(
 }
 
 pub(super) async fn start(
-    State(admin): State<AdminState>,
-    Path(account_param): Path<String>,
-    Json(BeginRewind { target, id }): Json<BeginRewind>,
-) -> Result<Json<UndoLogStatus>, AdminError> {
-    let (account, view) = parse_account_and_get_view(&admin, &account_param).await?;
+    admin: AdminState,
+    account: AccountId,
+    BeginRewind { target, id }: BeginRewind,
+) -> Result<UndoLogStatus, AdminError> {
+    let view = view_of_account(&admin, account).await?;
     let scope = validate_target(&view, account, target, admin.env.clock.wall_time())?;
     drop(view);
 
@@ -157,29 +145,29 @@ pub(super) async fn start(
     let command = Command::Rewind(RewindCommand::Begin { account, id, scope, day_length_ms, managed_key_id });
 
     admin.execute(command).await?;
-    get_undo_log(State(admin), Path(account_param)).await
+    get_undo_log(admin, account).await
 }
 
 /// Cancels a rewind. A rewind that has already finished is left unchanged, as the response shows.
 pub(super) async fn cancel(
-    State(admin): State<AdminState>,
-    Path(account_param): Path<String>,
-    Json(CancelRewind { id }): Json<CancelRewind>,
-) -> Result<Json<RewindStatus>, AdminError> {
-    let (account, _) = parse_account_and_get_view(&admin, &account_param).await?;
+    admin: AdminState,
+    account: AccountId,
+    CancelRewind { id }: CancelRewind,
+) -> Result<RewindStatus, AdminError> {
+    view_of_account(&admin, account).await?;
     admin.execute(Command::Rewind(RewindCommand::Cancel { account, id })).await?;
     let last_rewind =
         admin.run_linearizable_read(move |view| keys::undo::latest_rewind(account).get(view.reader())).await?;
     let not_found = || AdminError::NoSuchResource(format!("{id} is not the most recent rewind of account {account}"));
-    Ok(Json(to_rewind_status(last_rewind.filter(|last_rewind| last_rewind.id == id).ok_or_else(not_found)?)))
+    Ok(to_rewind_status(last_rewind.filter(|last_rewind| last_rewind.id == id).ok_or_else(not_found)?))
 }
 
 pub(super) async fn preview_rewind(
-    State(admin): State<AdminState>,
-    Path(account): Path<String>,
-    Json(RewindPlanRequest { target, from }): Json<RewindPlanRequest>,
-) -> Result<Json<RewindPlan>, AdminError> {
-    let (account, view) = parse_account_and_get_view(&admin, &account).await?;
+    admin: AdminState,
+    account: AccountId,
+    RewindPlanRequest { target, from }: RewindPlanRequest,
+) -> Result<RewindPlan, AdminError> {
+    let view = view_of_account(&admin, account).await?;
     let scope = validate_target(&view, account, target, admin.env.clock.wall_time())?;
     let without_history =
         if from.is_none() { bucket_history::gaps_in_scope(view.reader(), account, &scope)? } else { Vec::new() };
@@ -217,10 +205,10 @@ pub(super) async fn preview_rewind(
     let next =
         (page.next_position != RewindPosition::Done).then(|| serde_json::to_string(&page.next_position)).transpose();
 
-    Ok(Json(RewindPlan {
+    Ok(RewindPlan {
         changes: changes.collect(),
         compared: page.compared_count,
         next: next.map_err(|_| AdminError::UnexpectedOutcome)?,
         without_history,
-    }))
+    })
 }

@@ -1,11 +1,6 @@
 //! Replaces the secrets that the cell's index stores, and serves the public key for transfers.
 
 use crate::{AdminState, error::AdminError};
-use axum::{
-    Json,
-    extract::{Path, State},
-    response::{IntoResponse as _, Response},
-};
 use bulkhead_cell_index::{
     cell_key::{self, CellKey},
     command::Command,
@@ -15,29 +10,23 @@ use bulkhead_cell_index::{
 use bulkhead_cell_limits::encryption::{REENCRYPTED_ACCOUNTS_PER_CALL_MAX, REENCRYPTIONS_PER_COMMAND_MAX};
 use bulkhead_model::{
     AccountId, Timestamp,
-    api::{cell::RotateCellSecrets, error::ApiError},
+    api::cell::RotateCellSecrets,
     restrictions::{Rekey, Restriction, Restrictions, SecretFilter},
 };
 use bulkhead_raft_store::{StateReader, StoreError};
 use bulkhead_service::env::Rng;
-use http::StatusCode;
+use bulkhead_transfer::ticket::PublicKey;
 
-/// `POST /admin/v1/public-key`
-pub(super) async fn public_key(State(admin): State<AdminState>) -> Result<Response, AdminError> {
+pub(super) async fn public_key(admin: AdminState) -> Result<PublicKey, AdminError> {
     // This error tells the caller that it may try another node.
     admin.index.linearizable_view(admin.deadline()).await?;
-    Ok(match admin.transfer_service.public_key().await {
-        Ok(key) => Json(key).into_response(),
-        Err(error) => {
-            (StatusCode::SERVICE_UNAVAILABLE, Json(ApiError::new("unavailable", error.to_string()))).into_response()
-        }
-    })
+    admin.transfer_service.public_key().await.map_err(|error| AdminError::Unavailable(error.to_string()))
 }
 
 pub(super) async fn rotate(
-    State(admin): State<AdminState>,
-    Json(RotateCellSecrets { rotation, after }): Json<RotateCellSecrets>,
-) -> Result<Json<Option<AccountId>>, AdminError> {
+    admin: AdminState,
+    RotateCellSecrets { rotation, after }: RotateCellSecrets,
+) -> Result<Option<AccountId>, AdminError> {
     let view = admin.index.linearizable_view(admin.deadline()).await?;
     let stored = keys::meta::cell_secrets().get(view.reader())?;
     drop(view);
@@ -66,7 +55,7 @@ pub(super) async fn rotate(
     for changes in changes.chunks(REENCRYPTIONS_PER_COMMAND_MAX) {
         admin.execute(Command::Secret(SecretCommand::Reencrypt(changes.to_vec()))).await?;
     }
-    Ok(Json(last_account))
+    Ok(last_account)
 }
 
 /// Gives a cell that was created after a rotation its own seed. The secrets of its accounts would otherwise be derived
@@ -114,10 +103,7 @@ fn corrupt_credential_error(error: cell_key::DecryptError) -> StoreError {
 
 /// Ends the account's sessions, and revokes every secret that its keys have or had. The keys work until the caller
 /// replaces them.
-pub(super) async fn rekey_account(
-    State(admin): State<AdminState>,
-    Path(account): Path<AccountId>,
-) -> Result<StatusCode, AdminError> {
+pub(super) async fn rekey_account(admin: AdminState, account: AccountId) -> Result<(), AdminError> {
     let cell_key = admin.cell_key.clone();
     let now = admin.env.clock.wall_time();
     let (old_secret, previous_rekey, present_secrets) = admin
@@ -143,5 +129,5 @@ pub(super) async fn rekey_account(
     let restrictions = present_secrets.imposed().cloned().chain([Restriction::Rekey(rekey)]).collect();
     let secret = admin.cell_key.encrypt_account_secret(&admin.env.rng, account, &new_secret);
     admin.execute(Command::Secret(SecretCommand::ReplaceAccountSecret { account, secret, restrictions })).await?;
-    Ok(StatusCode::NO_CONTENT)
+    Ok(())
 }

@@ -1,7 +1,6 @@
 //! `GET /admin/v1/storage`: the state of this node's chunks, without contacting other nodes.
 
-use super::{AdminState, erasure_coding};
-use axum::{Json, extract::State};
+use super::{AdminState, erasure_coding, error::AdminError};
 use bulkhead_cell_chunks::{
     DiskOutage, DiskStats, DiskStore, ExtentStats, health::DiskState, index::ExtentState, latency::LatencyStats,
 };
@@ -12,8 +11,8 @@ use bulkhead_model::api::cell::{
     RepairProgress, ScrubStatus, ShardDiskCounts, TrashStatus,
 };
 
-pub(super) async fn get_report(State(admin): State<AdminState>) -> Json<NodeStorage> {
-    Json(report(&admin, |all_extents| summarize_extents(all_extents, admin.properties.should_report_every_extent)))
+pub(super) async fn get_report(admin: AdminState) -> Result<NodeStorage, AdminError> {
+    Ok(report(&admin, |all_extents| summarize_extents(all_extents, admin.properties.should_report_every_extent)))
 }
 
 pub(super) fn report(

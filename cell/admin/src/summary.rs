@@ -1,12 +1,13 @@
 //! `GET /admin/v1/summary`: this node collects the state of its peers, so that the control plane makes one call per
 //! cell.
 
-use super::{AdminState, cell, error::AdminError, fleet, jobs, load, storage};
-use axum::{Json, Router, extract::State, middleware::from_fn_with_state, routing::get};
+use super::{AdminState, cell, error::AdminError, fleet, jobs, load, routing::ServeEndpoint as _, storage};
+use axum::{Router, middleware::from_fn_with_state};
 use bulkhead_cell_limits::PEER_SUMMARY_TIMEOUT;
 use bulkhead_model::api::{
-    cell::{AccountsNeedingAction, CELL_SUMMARY_PATH, CellSummary, NodeSummary},
+    cell::{AccountsNeedingAction, CELL_SUMMARY, CellSummary, NodeSummary},
     endpoint::EndpointStatus,
+    typed_endpoint::Endpoint,
 };
 use bulkhead_service::{
     auth::{self, Token},
@@ -14,10 +15,9 @@ use bulkhead_service::{
     listed,
 };
 use futures::future::{BoxFuture, join, join_all};
-use http::Method;
 use std::sync::Arc;
 
-const PEER_PATH: &str = "/summary";
+const PEER_SUMMARY: Endpoint<(), NodeSummary> = Endpoint::get(listed!("/summary"), "The state of one node");
 
 /// Collects the summary of this node and those of its peers.
 pub struct SummaryCollector {
@@ -31,9 +31,9 @@ impl SummaryCollector {
     /// Returns the routes for the admin API's port and for the port that the cell's other nodes call, in that order.
     pub fn routes(self, admin_token: Token, peer_token: Token) -> [Router; 2] {
         let admin = Router::new()
-            .route(listed!(CELL_SUMMARY_PATH), get(cell_summary))
+            .serve(CELL_SUMMARY, cell_summary)
             .route_layer(from_fn_with_state(self.admin.clone(), fleet::reject_other_fleets));
-        let peer = Router::new().route(listed!(PEER_PATH), get(node_summary));
+        let peer = Router::new().serve(PEER_SUMMARY, node_summary);
         let state = Arc::new(self);
         [(admin, admin_token), (peer, peer_token)].map(|(routes, token)| {
             let tokens = Arc::<[Token]>::from([token]);
@@ -42,32 +42,31 @@ impl SummaryCollector {
     }
 }
 
-async fn cell_summary(State(collector): State<Arc<SummaryCollector>>) -> Result<Json<CellSummary>, AdminError> {
+async fn cell_summary(collector: Arc<SummaryCollector>) -> Result<CellSummary, AdminError> {
     let replica_status = collector.admin.index.replica().status();
     let mut calls = Vec::new();
     for member in replica_status.members.iter().chain(&replica_status.learners) {
         if member.node != collector.admin.properties.node {
-            calls.push(collector.peer_client.call_json::<(), NodeSummary>(
-                Method::GET,
+            calls.push(collector.peer_client.call_endpoint(
                 member.peer_address,
-                PEER_PATH,
-                None,
+                PEER_SUMMARY,
+                &(),
                 PEER_SUMMARY_TIMEOUT,
             ));
         }
     }
 
-    let (own_summary, peer_summaries) = join(node_summary(State(Arc::clone(&collector))), join_all(calls)).await;
+    let (own_summary, peer_summaries) = join(node_summary(Arc::clone(&collector)), join_all(calls)).await;
     // Omit the peers that did not respond. The control plane queries them directly, and reports their errors.
-    Ok(Json(CellSummary { nodes: peer_summaries.into_iter().flatten().chain([own_summary?.0]).collect() }))
+    Ok(CellSummary { nodes: peer_summaries.into_iter().flatten().chain([own_summary?]).collect() })
 }
 
-async fn node_summary(State(collector): State<Arc<SummaryCollector>>) -> Result<Json<NodeSummary>, AdminError> {
+async fn node_summary(collector: Arc<SummaryCollector>) -> Result<NodeSummary, AdminError> {
     let admin = &collector.admin;
     let endpoint = (collector.get_endpoint_status)().await;
-    let Json(status) = cell::status(State(admin.clone())).await?;
-    let Json(mut load) = load::get_load(State(admin.clone())).await;
-    let Json(mut jobs) = jobs::list(State(admin.clone())).await;
+    let status = cell::status(admin.clone()).await?;
+    let mut load = load::get_load(admin.clone()).await?;
+    let mut jobs = jobs::list(admin.clone()).await?;
     load.accounts.clear();
     jobs.jobs.retain(|job| job.consecutive_failures > 0);
 
@@ -101,7 +100,7 @@ async fn node_summary(State(collector): State<Arc<SummaryCollector>>) -> Result<
         Err(error) => with_error(error.to_string()),
     };
 
-    Ok(Json(NodeSummary {
+    Ok(NodeSummary {
         status,
         load,
         storage,
@@ -112,5 +111,5 @@ async fn node_summary(State(collector): State<Arc<SummaryCollector>>) -> Result<
         recovery,
         requests: request_outcomes,
         accounts_needing_action,
-    }))
+    })
 }

@@ -27,7 +27,10 @@ use bulkhead_model::{
     blueprint::Capacity,
     inventory::InventoryDigest,
 };
-use bulkhead_transfer::ticket::{PUBLIC_KEY_PATH, PublicKey, TicketClaims, TicketGrant, TicketKey};
+use bulkhead_transfer::{
+    endpoints::PUBLIC_KEY,
+    ticket::{PublicKey, TicketClaims, TicketGrant, TicketKey},
+};
 use http::{Method, Request, StatusCode};
 use http_body_util::BodyExt as _;
 use serde_json::json;
@@ -516,7 +519,7 @@ async fn ticket_is_accepted_only_on_transfer_route() {
         (Request::delete(ACCOUNT_PATH), StatusCode::UNAUTHORIZED),
         (Request::put(ACCESS_KEY_PATH), StatusCode::UNAUTHORIZED),
         (Request::post(format!("{ACCOUNT_PATH}/purge?epoch=1")), StatusCode::UNAUTHORIZED),
-        (Request::post(PUBLIC_KEY_PATH), StatusCode::UNAUTHORIZED),
+        (Request::post(PUBLIC_KEY.spec.path), StatusCode::UNAUTHORIZED),
     ] {
         let request =
             request.header("authorization", ticket.authorization_header().expect("the ticket is a valid header value"));
@@ -534,5 +537,5 @@ async fn ticket_is_accepted_only_on_transfer_route() {
 
     let is_upgraded = || node.admin.index.replica().format_version() == bulkhead_cell_index::format::NEWEST_FORMAT;
     crate::testing::wait_until(&node.admin.env, "the newest format", is_upgraded).await;
-    serde_json::from_slice::<PublicKey>(&node.call(Method::POST, PUBLIC_KEY_PATH, None).await.1).expect("a key");
+    serde_json::from_slice::<PublicKey>(&node.call(Method::POST, PUBLIC_KEY.spec.path, None).await.1).expect("a key");
 }

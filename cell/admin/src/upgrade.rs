@@ -1,21 +1,15 @@
 //! What a rollout from release 0.1.0 needs from the admin API. Release 0.3.0 deletes this module.
 
-use super::{
-    AdminState,
-    accounts::{parse_id, parse_json, validate_limits},
-    error::AdminError,
-};
-use axum::{
-    Router,
-    body::Bytes,
-    extract::{Path, State},
-    routing::put,
-};
+use super::{AdminState, accounts::validate_limits, error::AdminError, routing::ServeEndpoint as _};
+use axum::Router;
 use bulkhead_cell_index::{command::Command, record::Account, restrictions::RestrictionCommand, undo};
-use bulkhead_model::{AccountLimits, Epoch, api::cell::ActivateCopy, upgrade_floor::Gate};
+use bulkhead_model::{
+    AccountId, AccountLimits, Epoch,
+    api::{cell::ActivateCopy, typed_endpoint::Endpoint},
+    upgrade_floor::Gate,
+};
 use bulkhead_raft_store::record::append_unversioned;
 use bulkhead_service::listed;
-use http::StatusCode;
 use serde::Deserialize;
 
 /// Erasures, and undo periods of single buckets.
@@ -53,11 +47,14 @@ pub(super) async fn omit_undo_log_grants(
     Ok(())
 }
 
+const PUT_ACCOUNT_RECORD: Endpoint<PutAccount, (), 1> =
+    Endpoint::put(listed!("/admin/v1/accounts/{account}"), "Creates an account");
+const PUT_LIMITS: Endpoint<PutLimits, (), 1> =
+    Endpoint::put(listed!("/admin/v1/accounts/{account}/limits"), "Sets the limits of an account");
+
 /// Returns the routes with which the load test of release 0.1.0 sets up its accounts when it certifies a cell.
 pub(super) fn routes() -> Router<AdminState> {
-    Router::new()
-        .route(listed!("/admin/v1/accounts/{account}"), put(put_account))
-        .route(listed!("/admin/v1/accounts/{account}/limits"), put(put_limits))
+    Router::new().serve(PUT_ACCOUNT_RECORD, put_account).serve(PUT_LIMITS, put_limits)
 }
 
 #[derive(Deserialize)]
@@ -76,24 +73,20 @@ struct PutLimits {
 }
 
 async fn put_account(
-    State(admin): State<AdminState>,
-    Path(account): Path<String>,
-    body: Bytes,
-) -> Result<StatusCode, AdminError> {
-    let account = parse_id(&account)?;
-    let PutAccount { display_name, email, epoch } = parse_json(&body)?;
+    admin: AdminState,
+    account: AccountId,
+    PutAccount { display_name, email, epoch }: PutAccount,
+) -> Result<(), AdminError> {
     crate::secrets::prepare_for_new_account(&admin).await?;
     admin.execute(Command::PutAccount { account, record: Account { display_name, email, epoch } }).await?;
-    Ok(StatusCode::NO_CONTENT)
+    Ok(())
 }
 
 async fn put_limits(
-    State(admin): State<AdminState>,
-    Path(account): Path<String>,
-    body: Bytes,
-) -> Result<StatusCode, AdminError> {
-    let account = parse_id(&account)?;
-    let PutLimits { limits, version } = parse_json(&body)?;
+    admin: AdminState,
+    account: AccountId,
+    PutLimits { limits, version }: PutLimits,
+) -> Result<(), AdminError> {
     admin.execute(Command::PutLimits { account, limits: validate_limits(limits, version)? }).await?;
-    Ok(StatusCode::NO_CONTENT)
+    Ok(())
 }

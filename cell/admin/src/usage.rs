@@ -1,15 +1,7 @@
 //! Reports the usage of accounts in the periods that the caller specifies. Each period consists of whole hours.
 
-use super::{
-    AdminState,
-    accounts::{parse_id, parse_json},
-    error::AdminError,
-};
-use axum::{
-    Json,
-    body::Bytes,
-    extract::{Path, Query, State},
-};
+use super::{AdminState, error::AdminError};
+use axum::extract::Query;
 use bulkhead_cell_index::{
     inventory,
     metering::{self, HOUR_MS, Hour},
@@ -22,14 +14,12 @@ use bulkhead_model::{
 };
 use serde::Deserialize;
 
-/// `POST /admin/v1/accounts/{account}/usage`
 pub(super) async fn for_account(
-    State(admin): State<AdminState>,
-    Path(account): Path<String>,
-    body: Bytes,
-) -> Result<Json<AccountUsageReport>, AdminError> {
-    let account = parse_id::<AccountId>(&account)?;
-    let period_bounds = parse_period_bounds(&body)?;
+    admin: AdminState,
+    account: AccountId,
+    request: UsageRequest,
+) -> Result<AccountUsageReport, AdminError> {
+    let period_bounds = parse_period_bounds(request)?;
     let capacity = admin.capacity.clone();
     let report_future = admin.run_linearizable_read(move |view| {
         let Some(record) = view.account(account)? else { return Ok(None) };
@@ -45,7 +35,7 @@ pub(super) async fn for_account(
         }))
     });
 
-    Ok(Json(report_future.await?.ok_or(AdminError::NoSuchAccount)?))
+    report_future.await?.ok_or(AdminError::NoSuchAccount)
 }
 
 #[derive(Deserialize)]
@@ -53,13 +43,13 @@ pub(super) struct PageQuery {
     after: Option<AccountId>,
 }
 
-/// `POST /admin/v1/usage?after=ACCOUNT`: returns the usage of the next page of accounts, ordered by id.
+/// Returns the usage of the next page of accounts, ordered by id.
 pub(super) async fn for_all_accounts(
-    State(admin): State<AdminState>,
+    admin: AdminState,
     Query(PageQuery { after }): Query<PageQuery>,
-    body: Bytes,
-) -> Result<Json<Vec<AccountUsageReport>>, AdminError> {
-    let period_bounds = parse_period_bounds(&body)?;
+    request: UsageRequest,
+) -> Result<Vec<AccountUsageReport>, AdminError> {
+    let period_bounds = parse_period_bounds(request)?;
     let capacity = admin.capacity.clone();
     let reports_future = admin.run_linearizable_read(move |view| {
         let accounts = inventory::account_names(view.reader(), after, USAGE_ACCOUNTS_PER_RESPONSE)?;
@@ -72,11 +62,10 @@ pub(super) async fn for_all_accounts(
         accounts.into_iter().map(build_report).collect()
     });
 
-    Ok(Json(reports_future.await?))
+    reports_future.await
 }
 
-fn parse_period_bounds(body: &[u8]) -> Result<Vec<Hour>, AdminError> {
-    let UsageRequest { period_bounds } = parse_json(body)?;
+fn parse_period_bounds(UsageRequest { period_bounds }: UsageRequest) -> Result<Vec<Hour>, AdminError> {
     let period_count = period_bounds.len().saturating_sub(1);
     if !(1..=PERIODS_MAX).contains(&period_count) {
         return Err(AdminError::InvalidRequest(format!(

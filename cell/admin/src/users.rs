@@ -1,16 +1,7 @@
 //! `/admin/v1/accounts/{account}/users`: lets operators manage an account's users, with the same rules as the IAM API
 //! ([`bulkhead_cell_ops::identities`]).
 
-use super::{
-    AdminState,
-    accounts::{parse_id, parse_json},
-    error::AdminError,
-};
-use axum::{
-    Json,
-    body::Bytes,
-    extract::{Path, State},
-};
+use super::{AdminState, error::AdminError};
 use bulkhead_cell_index::identity::{Identity, IdentityKind};
 use bulkhead_cell_ops::{
     AuthorizationContext, Caller, OpError,
@@ -24,12 +15,8 @@ use bulkhead_model::{
 use bulkhead_raft_store::StoreError;
 use std::{collections::BTreeMap, time::Duration};
 
-/// `GET /admin/v1/accounts/{account}/users`: lists the account's users, ordered by name.
-pub(super) async fn list(
-    State(admin): State<AdminState>,
-    Path(account): Path<String>,
-) -> Result<Json<Vec<User>>, AdminError> {
-    let account = parse_id(&account)?;
+/// Lists the account's users, ordered by name.
+pub(super) async fn list(admin: AdminState, account: AccountId) -> Result<Vec<User>, AdminError> {
     let view = admin.index.linearizable_view(admin.deadline()).await?;
     view.account(account)?.ok_or(AdminError::NoSuchAccount)?;
 
@@ -54,17 +41,14 @@ pub(super) async fn list(
     }
 
     users.sort_unstable_by(|a, b| a.name.cmp(&b.name));
-    Ok(Json(users))
+    Ok(users)
 }
 
-/// `POST /admin/v1/accounts/{account}/users`
 pub(super) async fn change(
-    State(admin): State<AdminState>,
-    Path(account): Path<String>,
-    body: Bytes,
-) -> Result<Json<UserChangeResult>, AdminError> {
-    let account = parse_id(&account)?;
-    let ChangeUsers { request: request_id, change } = parse_json(&body)?;
+    admin: AdminState,
+    account: AccountId,
+    ChangeUsers { request: request_id, change }: ChangeUsers,
+) -> Result<UserChangeResult, AdminError> {
     let caller = Caller::internal(account, AuthorizationContext::root(account), request_id, admin.deadline());
     let apply_change = |edit: &mut IdentityEdit<'_>| match &change {
         UserChange::CreateUser { user } => {
@@ -89,7 +73,7 @@ pub(super) async fn change(
         }
     };
 
-    Ok(Json(change_identities(&admin.node_context, &caller, apply_change).await?))
+    Ok(change_identities(&admin.node_context, &caller, apply_change).await?)
 }
 
 /// Converts a user to its API form, without its keys.
@@ -101,15 +85,15 @@ fn to_api_user(account: AccountId, user: Identity) -> User {
 /// Returns the unique id of the principal that each given ARN names, if that principal exists. Another cell needs these
 /// ids to store a policy that refers to this account's principals.
 pub(super) async fn principal_ids(
-    State(admin): State<AdminState>,
-    Path(account): Path<AccountId>,
-    Json(arns): Json<Vec<String>>,
-) -> Result<Json<BTreeMap<String, String>>, AdminError> {
+    admin: AdminState,
+    account: AccountId,
+    arns: Vec<String>,
+) -> Result<BTreeMap<String, String>, AdminError> {
     let view = admin.index.linearizable_view(admin.deadline()).await?;
     if view.account(account)?.is_none() {
         return Err(OpError::NotExecuted(format!("account {account} is not in this cell")).into());
     }
-    Ok(Json(principals::unique_ids(&view, account, arns)?))
+    Ok(principals::unique_ids(&view, account, arns)?)
 }
 
 #[cfg(test)]

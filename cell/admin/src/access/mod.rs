@@ -8,16 +8,7 @@ mod query;
 #[cfg(test)]
 mod tests;
 
-use super::{
-    AdminState,
-    accounts::{parse_id, parse_json},
-    error::AdminError,
-};
-use axum::{
-    Json,
-    body::Bytes,
-    extract::{Path, State},
-};
+use super::{AdminState, error::AdminError};
 use bulkhead_cell_index::{
     access::BucketAccess, identity::IdentityKind, record::Bucket, version::Tags, view::IndexView,
 };
@@ -40,16 +31,14 @@ use std::sync::Arc;
 use tokio::time::Instant;
 
 pub(super) async fn explain(
-    State(admin): State<AdminState>,
-    Path(account): Path<String>,
-    body: Bytes,
-) -> Result<Json<AccessExplanation>, AdminError> {
-    let account = parse_id(&account)?;
-    let query = parse_json(&body)?;
+    admin: AdminState,
+    account: AccountId,
+    query: ExplainAccess,
+) -> Result<AccessExplanation, AdminError> {
     let deadline = admin.deadline();
     let view = admin.index.linearizable_view(deadline).await?;
     view.account(account)?.ok_or(AdminError::NoSuchAccount)?;
-    Ok(Json(evaluate_access(&view, account, &query, (admin.env.clock.wall_time(), deadline))?))
+    Ok(evaluate_access(&view, account, &query, (admin.env.clock.wall_time(), deadline))?)
 }
 
 fn evaluate_access<R: StateReader>(

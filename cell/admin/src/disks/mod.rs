@@ -12,11 +12,12 @@ pub use adopt::DiskAdoptionJob;
 pub use label::DiskLabelJob;
 pub use saved::SavedDiskChanges;
 
-use super::{AdminState, accounts::parse_json, error::AdminError, members::reject_if_standalone, storage};
-use axum::{Json, extract::State};
+use super::{AdminState, error::AdminError, members::reject_if_standalone, routing::ServeEndpoint as _, storage};
+use axum::Router;
 use bulkhead_cell_chunks::{DiskChangeError, DiskOutage, DiskStore, health::DiskState};
-use bulkhead_model::api::cell::{AddDisk, NodeDisk, NodeDiskState, RemoveDisk, ReplaceDisk};
-use bytes::Bytes;
+use bulkhead_model::api::cell::{
+    ADD_DISK, AddDisk, NodeDisk, NodeDiskState, REMOVE_DISK, REPLACE_DISK, RemoveDisk, ReplaceDisk,
+};
 use candidate::CandidateDisk;
 use std::{
     io,
@@ -49,16 +50,20 @@ impl DiskChangeState {
     }
 }
 
-pub(super) async fn add(State(admin): State<AdminState>, body: Bytes) -> Result<Json<NodeDisk>, AdminError> {
-    admin.run_disk_change(admin.clone().add_disk(parse_json(&body)?)).await
+pub(super) fn routes() -> Router<AdminState> {
+    Router::new().serve(ADD_DISK, add).serve(REPLACE_DISK, replace).serve(REMOVE_DISK, remove)
 }
 
-pub(super) async fn replace(State(admin): State<AdminState>, body: Bytes) -> Result<Json<NodeDisk>, AdminError> {
-    admin.run_disk_change(admin.clone().replace_disk(parse_json(&body)?)).await
+async fn add(admin: AdminState, request: AddDisk) -> Result<NodeDisk, AdminError> {
+    admin.run_disk_change(admin.clone().add_disk(request)).await
 }
 
-pub(super) async fn remove(State(admin): State<AdminState>, body: Bytes) -> Result<Json<NodeDisk>, AdminError> {
-    admin.run_disk_change(admin.clone().remove_disk(parse_json(&body)?)).await
+async fn replace(admin: AdminState, request: ReplaceDisk) -> Result<NodeDisk, AdminError> {
+    admin.run_disk_change(admin.clone().replace_disk(request)).await
+}
+
+async fn remove(admin: AdminState, request: RemoveDisk) -> Result<NodeDisk, AdminError> {
+    admin.run_disk_change(admin.clone().remove_disk(request)).await
 }
 
 impl AdminState {
@@ -67,7 +72,7 @@ impl AdminState {
     async fn run_disk_change(
         &self,
         change: impl Future<Output = Result<NodeDisk, AdminError>> + Send + 'static,
-    ) -> Result<Json<NodeDisk>, AdminError> {
+    ) -> Result<NodeDisk, AdminError> {
         reject_if_standalone(self)?;
         let busy_error =
             |_| AdminError::DiskChangeFailed("the node is already adding or replacing a disk; retry later".into());
@@ -82,7 +87,7 @@ impl AdminState {
             }
         });
 
-        result_receiver.await.ok().flatten().ok_or(AdminError::ChangeOutcomeUnknown)?.map(Json)
+        result_receiver.await.ok().flatten().ok_or(AdminError::ChangeOutcomeUnknown)?
     }
 
     async fn add_disk(

@@ -157,7 +157,7 @@ async fn send_fleet_id_and_notes(
     {
         return (false, Err(error));
     }
-    (true, cell_admin.call(cell, PUT_RECOVERY_NOTES, recovery_notes).await)
+    (true, cell_admin.call(cell, PUT_RECOVERY_NOTES, &recovery_notes.to_owned()).await)
 }
 
 fn has_running_raft_group(state: &CellState) -> bool {
