@@ -96,7 +96,7 @@ async fn settle_claims(
     }
 
     let view = admin.index.linearizable_view(admin.deadline()).await?;
-    Ok(ids_of_served_account(&view, account)?)
+    ids_of_served_account(&view, account)
 }
 
 fn ids_of_served_account(view: &IndexView, account: AccountId) -> Result<Vec<AccessKeyId>, AdminError> {

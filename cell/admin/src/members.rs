@@ -60,20 +60,20 @@ pub(super) async fn set_voters(
 mod tests {
     use super::*;
     use crate::tests::TestNode;
-    use bulkhead_model::{Blueprint, erasure::ErasureScheme};
+    use bulkhead_model::{Blueprint, NodeId, api::cell::FormRaftGroup, erasure::ErasureScheme};
 
     #[tokio::test]
     async fn standalone_cell_accepts_no_further_nodes_or_disks() {
         let node = TestNode::start_with_raft_group().await;
         node.admin.chunk_store.configure(&Blueprint::standalone());
-        let state = || State(node.admin.clone());
-        let member = r#"{"node":2,"az":"az-b","peer":"127.0.0.1:1"}"#;
-        let members = format!(r#"{{"members":[{member},{member}]}}"#);
+        let admin = || node.admin.clone();
+        let member: Member = serde_json::from_str(r#"{"node":2,"az":"az-b","peer":"127.0.0.1:1"}"#).expect("a member");
+        let disk = serde_json::from_str(r#"{"path":"/no/such/disk"}"#).expect("a request");
 
         for result in [
-            add(state(), member.into()).await.map(drop),
-            crate::cell::form_raft_group(state(), members.into()).await.map(drop),
-            crate::disks::add(state(), r#"{"path":"/no/such/disk"}"#.into()).await.map(drop),
+            add(admin(), member.clone()).await,
+            crate::cell::form_raft_group(admin(), FormRaftGroup { members: vec![member; 2] }).await,
+            crate::disks::add(admin(), disk).await.map(drop),
         ] {
             let message = result.expect_err("the call is rejected").to_string();
             assert!(message.contains("a standalone cell"), "{message}");
@@ -84,11 +84,10 @@ mod tests {
     async fn azs_of_erasure_coded_cell_cannot_change() {
         let mut node = TestNode::start_with_raft_group().await;
         node.admin.properties.erasure_scheme = Some(ErasureScheme::FivePlusFour);
-        let set_voters_to =
-            |voters: &str| set_voters(State(node.admin.clone()), format!(r#"{{"voters":{voters}}}"#).into());
+        let set_voters_to = |voter| set_voters(node.admin.clone(), SetMembers { members: vec![NodeId(voter)] });
         // Replacing node 1 would remove its AZ from the cell, because it is the only member there.
-        let result = set_voters_to("[2]").await;
+        let result = set_voters_to(2).await;
         assert!(matches!(result, Err(AdminError::InvalidRequest(_))), "{result:?}");
-        set_voters_to("[1]").await.expect("keeping the same AZs is allowed");
+        set_voters_to(1).await.expect("keeping the same AZs is allowed");
     }
 }

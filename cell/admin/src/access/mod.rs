@@ -38,7 +38,7 @@ pub(super) async fn explain(
     let deadline = admin.deadline();
     let view = admin.index.linearizable_view(deadline).await?;
     view.account(account)?.ok_or(AdminError::NoSuchAccount)?;
-    Ok(evaluate_access(&view, account, &query, (admin.env.clock.wall_time(), deadline))?)
+    evaluate_access(&view, account, &query, (admin.env.clock.wall_time(), deadline))
 }
 
 fn evaluate_access<R: StateReader>(

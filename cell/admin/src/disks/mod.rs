@@ -54,7 +54,7 @@ pub(super) fn routes() -> Router<AdminState> {
     Router::new().serve(ADD_DISK, add).serve(REPLACE_DISK, replace).serve(REMOVE_DISK, remove)
 }
 
-async fn add(admin: AdminState, request: AddDisk) -> Result<NodeDisk, AdminError> {
+pub(super) async fn add(admin: AdminState, request: AddDisk) -> Result<NodeDisk, AdminError> {
     admin.run_disk_change(admin.clone().add_disk(request)).await
 }
 

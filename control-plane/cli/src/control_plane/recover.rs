@@ -28,12 +28,11 @@ use bulkhead_hosting::{
 };
 use bulkhead_model::{
     FleetId,
-    api::cell::NodeStatus,
+    api::cell::NODE_STATUS,
     text::{format_count, format_duration},
 };
 use bulkhead_service::{client::Client, config, env::Clock, tls::MutualTls};
 use clap::Args;
-use http::Method;
 use std::{
     collections::BTreeMap,
     fs,
@@ -239,8 +238,7 @@ async fn check_same_fleet(snapshot_fleet: FleetId, options: &GlobalOptions) -> R
         let file = options.data.join("cells").join(cell.as_str()).join("admin.token");
         let token = tokens.entry(cell.clone()).or_insert_with(|| config::read_token(&file).ok()).clone();
         let client = Client::new(token.as_ref(), options.mutual_tls()?.as_ref().map(MutualTls::client_config));
-        let response =
-            client.call_json::<(), NodeStatus>(Method::GET, *admin, "/admin/v1/status", None, NODE_CHECK_TIMEOUT).await;
+        let response = client.call_endpoint(*admin, NODE_STATUS, &(), NODE_CHECK_TIMEOUT).await;
 
         if let Some(fleet) = response.ok().and_then(|status| status.fleet).filter(|fleet| *fleet != snapshot_fleet) {
             return Err(CliError::Failed(format!(

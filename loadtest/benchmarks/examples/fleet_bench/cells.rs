@@ -11,7 +11,7 @@ use bulkhead_model::{
     AccountId, Blueprint, CellId,
     api::{
         cell::{
-            CELL_SUMMARY_PATH, ClaimOutcome, INVENTORY_PAGE_ACCOUNTS_MAX, INVENTORY_PAGE_BUCKETS_MAX, NodeSummary,
+            CELL_SUMMARY, ClaimOutcome, INVENTORY_PAGE_ACCOUNTS_MAX, INVENTORY_PAGE_BUCKETS_MAX, NodeSummary,
             PlaintextSecretKey, StoredConfiguration,
         },
         usage::UsageRequest,
@@ -193,7 +193,7 @@ impl MockFleet {
             request_parts.uri.query().and_then(|query| query.rsplit(['=', '-']).next()?.parse().ok());
         let remaining_accounts =
             cell.accounts[cell.accounts.partition_point(|account| Some(*account) <= after)..].iter().copied();
-        if path == CELL_SUMMARY_PATH {
+        if path == CELL_SUMMARY.spec.path {
             cell.summary_poll_gaps.lock().record(self.env.clock.now());
         }
 

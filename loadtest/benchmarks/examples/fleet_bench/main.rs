@@ -12,7 +12,7 @@ use bulkhead_api::{
     health::{HealthReport, ProblemKind},
 };
 use bulkhead_model::api::{
-    cell::CELL_SUMMARY_PATH,
+    cell::CELL_SUMMARY,
     control_plane::{ClaimBucket, ClaimResponse},
 };
 use bulkhead_service::{Env, client::full_body};
@@ -190,7 +190,7 @@ impl Bench {
         }
 
         ensure!(
-            calls.contains_key(CELL_SUMMARY_PATH) && summary_gap.as_secs() < 4,
+            calls.contains_key(CELL_SUMMARY.spec.path) && summary_gap.as_secs() < 4,
             "not all cells were observed in time"
         );
         ensure!(probe_gap.as_secs() < 10, "not all cells were probed in time");
