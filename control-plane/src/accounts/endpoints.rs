@@ -65,18 +65,22 @@ pub const FIND_KEY: Endpoint<(), KeyOwner, 1> = Endpoint::get("/v1/keys/{key}", 
 pub const LIST_KEYS: Endpoint<(), Vec<AccessKeyInfo>, 1> =
     Endpoint::get("/v1/accounts/{account}/keys", "List the account's access keys, without secrets.");
 pub const DELETE_KEY: Endpoint<(), (), 2> =
-    Endpoint::delete("/v1/accounts/{account}/keys/{key}", "Delete a key; requests signed with it are refused.");
+    Endpoint::delete("/v1/accounts/{account}/keys/{key}", "Delete a key; requests signed with it are refused.")
+        .audited_as(&[("DeleteCustomKey", "key delete")]);
 pub const DISABLE_KEY: Endpoint<(), Vec<AccessKeyInfo>, 2> =
-    Endpoint::post("/v1/accounts/{account}/keys/{key}/disable", "Disable an access key.");
+    Endpoint::post("/v1/accounts/{account}/keys/{key}/disable", "Disable an access key.")
+        .audited_as(&[("DisableCustomKey", "key disable")]);
 pub const ENABLE_KEY: Endpoint<(), Vec<AccessKeyInfo>, 2> =
-    Endpoint::post("/v1/accounts/{account}/keys/{key}/enable", "Enable a disabled key.");
+    Endpoint::post("/v1/accounts/{account}/keys/{key}/enable", "Enable a disabled key.")
+        .audited_as(&[("EnableCustomKey", "key enable")]);
 pub const ROTATE_KEY: Endpoint<(), CreatedKey, 2> =
     Endpoint::post("/v1/accounts/{account}/keys/{key}/rotate", "Create a new key, and disable this one.")
         .with_status(201);
 pub const SET_CUSTOM_KEY: Endpoint<SetKey, SavedKey, 1> = Endpoint::post(
     "/v1/accounts/{account}/custom-keys",
     "Create or change a key that has a chosen id or secret, an expiry time or a policy.",
-);
+)
+.audited_as(&[("SetCustomKey", "key create")]);
 pub const LIST_CUSTOM_KEYS: Endpoint<(), Vec<CustomKey>, 1> = Endpoint::get(
     "/v1/accounts/{account}/custom-keys",
     "List the custom keys of the account and its users, with their policies.",
@@ -100,18 +104,23 @@ pub const EXPLAIN_ACCESS: Endpoint<ExplainAccess, AccessExplanation, 1> = Endpoi
 pub const LIST_USERS: Endpoint<(), Vec<User>, 1> =
     Endpoint::get("/v1/accounts/{account}/users", "List the account's users and their keys.");
 pub const CREATE_USER: Endpoint<CreateUser, User, 1> =
-    Endpoint::post("/v1/accounts/{account}/users", "Create a user with no permissions.").with_status(201);
+    Endpoint::post("/v1/accounts/{account}/users", "Create a user with no permissions.")
+        .with_status(201)
+        .audited_as(&[("CreateUser", "user create")]);
 pub const DELETE_USER: Endpoint<(), (), 2> = Endpoint::delete(
     "/v1/accounts/{account}/users/{user}",
     "Delete a user. The user must have no keys, policies or groups.",
-);
+)
+.audited_as(&[("DeleteUser", "user delete")]);
 pub const LIST_USER_KEYS: Endpoint<(), Vec<UserKey>, 2> =
     Endpoint::get("/v1/accounts/{account}/users/{user}/keys", "List a user's access keys, without secrets.");
 pub const CREATE_USER_KEY: Endpoint<CreateUserKey, CreatedUserKey, 2> =
     Endpoint::post("/v1/accounts/{account}/users/{user}/keys", "Create a key. The secret is shown only once.")
-        .with_status(201);
+        .with_status(201)
+        .audited_as(&[("CreateUserKey", "user key create")]);
 pub const DELETE_USER_KEY: Endpoint<(), (), 3> =
-    Endpoint::delete("/v1/accounts/{account}/users/{user}/keys/{key}", "Delete a user's key.");
+    Endpoint::delete("/v1/accounts/{account}/users/{user}/keys/{key}", "Delete a user's key.")
+        .audited_as(&[("DeleteUserKey", "user key delete")]);
 pub const RESOLVE_PRINCIPAL_IDS: Endpoint<Vec<String>, BTreeMap<String, String>, 1> = Endpoint::post_with_read_access(
     "/v1/accounts/{account}/principals",
     "Get the unique ids of users and roles by their ARNs.",

@@ -2,13 +2,17 @@
 
 use super::{endpoints, record::AuditFileRecord};
 use crate::{
-    access::api::audit::{AuditQuery, Filter, to_entry},
+    access::api::audit::{AuditQuery, Filter},
     context::Context,
-    http::{error::ApiResult, extract::QueryParams, routes::Routes},
+    http::{
+        error::ApiResult,
+        extract::QueryParams,
+        routes::{AuditCommands, Routes},
+    },
     limits::backups::AUDIT_FILES_PER_RESPONSE,
     transfers::backups::plan::{open_repository, target},
 };
-use axum::{Json, extract::State};
+use axum::{Extension, Json, extract::State};
 use bulkhead_api::{AuditFile, AuditFileContents, AuditFilePage};
 use futures::future::try_join_all;
 
@@ -18,10 +22,11 @@ pub fn routes(routes: Routes) -> Routes {
 
 async fn list_files(
     State(cx): State<Context>,
+    Extension(commands): Extension<AuditCommands>,
     QueryParams(query): QueryParams<AuditQuery>,
 ) -> ApiResult<AuditFilePage> {
     let after = query.after;
-    let filter = Filter::from_query(query, &cx)?;
+    let filter = Filter::from_query(query, &cx, commands)?;
     let repository = open_repository(&cx).await?;
     let fleet = target::fleet_id(&cx.directory.local_view())?;
 
@@ -41,6 +46,6 @@ fn to_contents(record: AuditFileRecord, filter: &Filter) -> AuditFileContents {
     let last_sequence = record.last_sequence();
     let AuditFileRecord { fleet, written_at, previous_digest, first_sequence, entries } = record;
     let matching_entries = (first_sequence..).zip(entries).filter(|(_, entry)| filter.matches(entry));
-    let entries = matching_entries.map(|(sequence, entry)| to_entry(sequence, entry)).collect();
+    let entries = matching_entries.map(|(sequence, entry)| filter.to_entry(sequence, entry)).collect();
     AuditFileContents { fleet, written_at, previous_digest, first_sequence, last_sequence, entries }
 }

@@ -11,7 +11,8 @@ pub const PLAN: Endpoint<(), Option<CellRecoveryPlan>, 1> = Endpoint::get(
 pub const START: Endpoint<CellRecoveryPlan, CellRecoveryPlan, 1> =
     Endpoint::post("/v1/cells/{cell}/recovery", "Recover the cell, unless the plan has changed.")
         .require_admin()
-        .with_status(202);
+        .with_status(202)
+        .audited_as(&[("RecoverCell", "cell recover")]);
 pub const SHOW: Endpoint<(), Option<CellRecovery>, 1> =
     Endpoint::get("/v1/cells/{cell}/recovery", "Show the cell's latest recovery. Null if it has had none.");
 pub const ACCEPT_INCOMPLETE_ACCOUNT: Endpoint<AccountId, AccountId, 1> = Endpoint::post(

@@ -36,17 +36,22 @@ pub const REPLACE_NODE: Endpoint<(), Cell, 2> =
 pub const STORAGE: Endpoint<(), CellStorage, 1> =
     Endpoint::get("/v1/cells/{cell}/storage", "Get the storage status of each node.");
 pub const ADD_DISK: Endpoint<AddDisk, NodeDisk, 2> =
-    Endpoint::post("/v1/cells/{cell}/nodes/{node}/disks", "Add a disk to a running node.");
+    Endpoint::post("/v1/cells/{cell}/nodes/{node}/disks", "Add a disk to a running node.")
+        .audited_as(&[("AddDisk", "disk add")]);
 pub const REPLACE_DISK: Endpoint<ReplaceDisk, NodeDisk, 2> =
-    Endpoint::post("/v1/cells/{cell}/nodes/{node}/disks/replace", "Replace a disk whose chunks all have other copies.");
+    Endpoint::post("/v1/cells/{cell}/nodes/{node}/disks/replace", "Replace a disk whose chunks all have other copies.")
+        .audited_as(&[("ReplaceDisk", "disk replace"), ("TakeDiskOffline", "disk replace")]);
 pub const REPLACE_LOST_DISK: Endpoint<ReplaceDisk, NodeDisk, 2> =
     Endpoint::post("/v1/cells/{cell}/nodes/{node}/disks/replace-lost", "Replace a disk even if it held a last copy.")
-        .require_admin();
+        .require_admin()
+        .audited_as(&[("ReplaceLostDisk", "disk replace --lost")]);
 pub const REMOVE_DISK: Endpoint<RemoveDisk, NodeDisk, 2> =
-    Endpoint::post("/v1/cells/{cell}/nodes/{node}/disks/remove", "Remove a disk whose chunks all have other copies.");
+    Endpoint::post("/v1/cells/{cell}/nodes/{node}/disks/remove", "Remove a disk whose chunks all have other copies.")
+        .audited_as(&[("RemoveDisk", "disk remove")]);
 pub const REMOVE_LOST_DISK: Endpoint<RemoveDisk, NodeDisk, 2> =
     Endpoint::post("/v1/cells/{cell}/nodes/{node}/disks/remove-lost", "Remove a disk even if it held a last copy.")
-        .require_admin();
+        .require_admin()
+        .audited_as(&[("RemoveLostDisk", "disk remove --lost")]);
 pub const LOAD: Endpoint<(), CellLoad, 1> = Endpoint::get("/v1/cells/{cell}/load", "Get the load on each node.");
 pub const JOBS: Endpoint<(), Vec<CellNodeJobs>, 1> =
     Endpoint::get("/v1/cells/{cell}/jobs", "List the background jobs of each node.");

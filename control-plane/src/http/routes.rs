@@ -3,7 +3,7 @@
 
 use super::{
     access::{self, Authenticator},
-    endpoint::{Endpoint, EndpointSpec},
+    endpoint::{Endpoint, EndpointSpec, has_body},
 };
 use crate::context::Context;
 use axum::{
@@ -14,9 +14,12 @@ use axum::{
     routing::{MethodFilter, on},
 };
 use schemars::{JsonSchema, Schema, SchemaGenerator};
-use std::{any::TypeId, sync::Arc};
+use std::{collections::HashMap, sync::Arc};
 
 type MakeSchema = fn(&mut SchemaGenerator) -> Schema;
+
+/// The `bulkhead` command of each [audit action](EndpointSpec::audit_actions) that an endpoint declares.
+pub type AuditCommands = Arc<HashMap<&'static str, &'static str>>;
 
 /// An API call with the JSON schemas of its request body and its response.
 pub struct EndpointDescription {
@@ -26,7 +29,7 @@ pub struct EndpointDescription {
 }
 
 fn schema<T: JsonSchema + 'static>() -> Option<MakeSchema> {
-    (TypeId::of::<T>() != TypeId::of::<()>()).then_some(|generator| generator.subschema_for::<T>())
+    has_body::<T>().then_some(|generator| generator.subschema_for::<T>())
 }
 
 /// Every middleware clones the state of the axum `Router`, so that state is a cheap `Arc<Context>`. The `Context`

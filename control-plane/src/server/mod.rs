@@ -16,7 +16,7 @@ use crate::{
         account_names,
         error::HttpError,
         extract, openapi,
-        routes::Routes,
+        routes::{AuditCommands, Routes},
     },
     limits::BODY_BYTES_MAX,
     membership, monitoring, operations, placement, recovery, rewind, rollouts,
@@ -65,6 +65,8 @@ pub fn build_api_router(cx: Context, publisher: Arc<RoutingPublisher>, tokens: C
     let (router, endpoints) =
         ROUTE_MODULES.iter().fold(Routes::new(Arc::clone(&authenticator)), |routes, add| add(routes)).finish();
     let openapi_document = Arc::new(openapi::document(&endpoints));
+    let audit_commands: AuditCommands =
+        Arc::new(endpoints.iter().flat_map(|endpoint| endpoint.spec.audit_actions).copied().collect());
 
     let service = router
         .route(openapi::DOCUMENT.spec.path, axum::routing::get(async move || Json(openapi_document.as_ref().clone())))
@@ -77,6 +79,7 @@ pub fn build_api_router(cx: Context, publisher: Arc<RoutingPublisher>, tokens: C
             middleware::from_fn(account_names::explain_unknown_account),
             DefaultBodyLimit::max(BODY_BYTES_MAX),
             Extension(publisher),
+            Extension(audit_commands),
             Extension(Arc::clone(&authenticator)),
         ))
         .with_state(Arc::new(cx));

@@ -9,10 +9,11 @@ use crate::{
         error::{ApiResult, HttpError},
         extract::QueryParams,
         periods,
+        routes::AuditCommands,
     },
     limits::HISTORY_ENTRIES_PER_RESPONSE,
 };
-use axum::{Json, extract::State};
+use axum::{Extension, Json, extract::State};
 use bulkhead_api::AuditEntry;
 use bulkhead_model::{AccountId, Timestamp};
 use bulkhead_raft_store::{StateReader, StoreError};
@@ -49,10 +50,11 @@ pub struct Filter {
     account: Option<AccountId>,
     from: Timestamp,
     to: Timestamp,
+    commands: AuditCommands,
 }
 
 impl Filter {
-    pub fn from_query(query: AuditQuery, cx: &Context) -> Result<Self, HttpError> {
+    pub fn from_query(query: AuditQuery, cx: &Context, commands: AuditCommands) -> Result<Self, HttpError> {
         let parse_time = |name, text: Option<String>, default| {
             text.map_or(Ok(Timestamp(default)), |text| periods::parse_time(name, &text))
         };
@@ -65,6 +67,7 @@ impl Filter {
             account: account.transpose()?,
             from: parse_time("from", query.from, 0).map_err(HttpError::bad_request)?,
             to: parse_time("to", query.to, u64::MAX).map_err(HttpError::bad_request)?,
+            commands,
         })
     }
 
@@ -83,38 +86,39 @@ impl Filter {
             && self.action_text.as_ref().is_none_or(|action_text| {
                 // Ignore spaces in the search text, because the CLI displays the action `InviteHost` as `invite host`.
                 action_name(record).to_lowercase().contains(&action_text.replace(' ', ""))
-                    || cli_command_or_description(record).contains(action_text)
+                    || cli_command_or_description(record, &self.commands).contains(action_text)
             })
             && self.account.is_none_or(mentions_account)
             && (self.from..self.to).contains(&record.at)
+    }
+
+    pub fn to_entry(&self, sequence: u64, record: AuditRecord) -> AuditEntry {
+        AuditEntry {
+            sequence,
+            at: record.at,
+            action: action_name(&record),
+            command: cli_command_or_description(&record, &self.commands),
+            author: record.caller,
+            target: record.target,
+            before: record.before,
+            after: record.after,
+        }
     }
 }
 
 pub async fn list(
     State(cx): State<Context>,
+    Extension(commands): Extension<AuditCommands>,
     QueryParams(query): QueryParams<AuditQuery>,
 ) -> ApiResult<Vec<AuditEntry>> {
     let limit = query.limit.map_or(HISTORY_ENTRIES_PER_RESPONSE, |limit| limit.get().min(HISTORY_ENTRIES_PER_RESPONSE));
     let search = if query.newest_first { search_newest_first } else { search_oldest_first };
-    let filter = Filter::from_query(query, &cx)?;
+    let filter = Filter::from_query(query, &cx, commands)?;
     let view = cx.directory.linearizable_view().await?;
     let mut entries = search(&view, &filter, limit)?;
     entries.truncate(limit);
 
-    Ok(Json(entries.into_iter().map(|(sequence, record)| to_entry(sequence, record)).collect()))
-}
-
-pub fn to_entry(sequence: u64, record: AuditRecord) -> AuditEntry {
-    AuditEntry {
-        sequence,
-        at: record.at,
-        action: action_name(&record),
-        command: cli_command_or_description(&record),
-        author: record.caller,
-        target: record.target,
-        before: record.before,
-        after: record.after,
-    }
+    Ok(Json(entries.into_iter().map(|(sequence, record)| filter.to_entry(sequence, record)).collect()))
 }
 
 /// Searches forwards until at least `limit` entries match or the log ends.
@@ -179,8 +183,8 @@ fn action_name(entry: &AuditRecord) -> String {
 }
 
 /// Returns the `bulkhead` subcommand that makes a change. For a change that the control plane makes by itself, returns
-/// a short description.
-fn cli_command_or_description(entry: &AuditRecord) -> String {
+/// a short description. An action that a handler records itself is declared with its endpoint instead.
+fn cli_command_or_description(entry: &AuditRecord, commands: &AuditCommands) -> String {
     let new_record_contains = |text| entry.after.as_deref().is_some_and(|new_record| new_record.contains(text));
     let is_by_operator = entry.caller != directory::caller::INTERNAL_CALLER;
     let name = action_name(entry);
@@ -196,17 +200,11 @@ fn cli_command_or_description(entry: &AuditRecord) -> String {
         "SetQuota" => "account quota",
         "SetReservation" => "account reserve",
         "LimitsInForce" | "SettingsInForce" => "(confirmed by the cell)",
-        "CreateKey" | "ActivateKey" | "SetCustomKey" => "key create",
-        "BeginDeleteKey" | "ForgetKey" | "DeleteCustomKey" => "key delete",
-        "DisableCustomKey" => "key disable",
-        "EnableCustomKey" => "key enable",
+        "CreateKey" | "ActivateKey" => "key create",
+        "BeginDeleteKey" | "ForgetKey" => "key delete",
         "SwitchKey" if new_record_contains(r#""disabled":true"#) => "key disable",
         "SwitchKey" if new_record_contains(r#""disabled":false"#) => "key enable",
         "SwitchKey" => "(a key was disabled or enabled)",
-        "CreateUser" => "user create",
-        "DeleteUser" => "user delete",
-        "CreateUserKey" => "user key create",
-        "DeleteUserKey" => "user key delete",
         "StampCell" | "RequestCell" | "PlanCell" | "WaiveCertificate" => "cell stamp",
         "ResumeCell" => "cell resume",
         "CertifyCell" => "cell certify",
@@ -221,18 +219,12 @@ fn cli_command_or_description(entry: &AuditRecord) -> String {
             "node replace"
         }
         "ReplaceLostNode" => "node replace --lost",
-        "RecoverCell" => "cell recover",
-        "AddDisk" => "disk add",
-        "ReplaceDisk" | "TakeDiskOffline" => "disk replace",
-        "ReplaceLostDisk" => "disk replace --lost",
-        "RemoveDisk" => "disk remove",
-        "RemoveLostDisk" => "disk remove --lost",
         "CreateToken" => "token create",
         "RevokeToken" => "token revoke",
         "SetSetting" | "StepSetting" | "FinishSetting" => "setting set",
         "RollBackSetting" => "setting rollback",
         "Recover" => "(compared with the cells)",
-        other => other,
+        other => commands.get(other).copied().unwrap_or(other),
     };
 
     description.to_owned()

@@ -7,6 +7,7 @@ use crate::{
     accounts::api::identities::{cell_error_to_http, record_audit_entry},
     cell_client::CellError,
     cells::{
+        endpoints,
         plan::fetch_chunk_reports,
         rules::disks::{check_disk_removable, tolerates_failed_disks},
     },
@@ -14,6 +15,7 @@ use crate::{
     http::{
         error::{ApiResult, HttpError},
         extract::{self, JsonBody},
+        routes::Routes,
     },
 };
 use axum::{
@@ -28,18 +30,23 @@ use bulkhead_model::{
 
 type NodePath = Path<(String, u64)>;
 
-pub async fn add(
-    State(cx): State<Context>,
-    path: NodePath,
-    JsonBody(request): JsonBody<AddDisk>,
-) -> ApiResult<NodeDisk> {
+pub fn routes(routes: Routes) -> Routes {
+    routes
+        .add(endpoints::ADD_DISK, add)
+        .add(endpoints::REPLACE_DISK, replace)
+        .add(endpoints::REPLACE_LOST_DISK, replace_lost)
+        .add(endpoints::REMOVE_DISK, remove)
+        .add(endpoints::REMOVE_LOST_DISK, remove_lost)
+}
+
+async fn add(State(cx): State<Context>, path: NodePath, JsonBody(request): JsonBody<AddDisk>) -> ApiResult<NodeDisk> {
     let target_node = TargetNode::find(cx, path).await?;
     let result =
         target_node.cx.cell_admin.call_node(&target_node.cell, target_node.node.admin, ADD_DISK, &request).await;
     target_node.audit_and_convert_result("AddDisk", &request.path, result).await.map(Json)
 }
 
-pub async fn replace(
+async fn replace(
     State(cx): State<Context>,
     path: NodePath,
     JsonBody(request): JsonBody<ReplaceDisk>,
@@ -47,7 +54,7 @@ pub async fn replace(
     TargetNode::find(cx, path).await?.replace(&request, false).await.map(Json)
 }
 
-pub async fn replace_lost(
+async fn replace_lost(
     State(cx): State<Context>,
     path: NodePath,
     JsonBody(request): JsonBody<ReplaceDisk>,
@@ -55,7 +62,7 @@ pub async fn replace_lost(
     TargetNode::find(cx, path).await?.replace(&request, true).await.map(Json)
 }
 
-pub async fn remove(
+async fn remove(
     State(cx): State<Context>,
     path: NodePath,
     JsonBody(request): JsonBody<RemoveDisk>,
@@ -63,7 +70,7 @@ pub async fn remove(
     TargetNode::find(cx, path).await?.remove(&request, false).await.map(Json)
 }
 
-pub async fn remove_lost(
+async fn remove_lost(
     State(cx): State<Context>,
     path: NodePath,
     JsonBody(request): JsonBody<RemoveDisk>,

@@ -47,7 +47,7 @@ use bytes::Bytes;
 use http::{StatusCode, header};
 
 pub fn routes(routes: Routes) -> Routes {
-    routes
+    disks::routes(routes)
         .add(endpoints::STAMP, stamp)
         .add(endpoints::LIST, list)
         .add(endpoints::SHOW, show)
@@ -62,11 +62,6 @@ pub fn routes(routes: Routes) -> Routes {
         .add(endpoints::SET_CERTIFICATE, put_certificate)
         .add(endpoints::REPLACE_NODE, replace_node)
         .add(endpoints::STORAGE, show_storage)
-        .add(endpoints::ADD_DISK, disks::add)
-        .add(endpoints::REPLACE_DISK, disks::replace)
-        .add(endpoints::REPLACE_LOST_DISK, disks::replace_lost)
-        .add(endpoints::REMOVE_DISK, disks::remove)
-        .add(endpoints::REMOVE_LOST_DISK, disks::remove_lost)
         .add(endpoints::LOAD, show_load)
         .add(endpoints::JOBS, list_jobs)
         .add(endpoints::LIFECYCLE_RULE_RESULTS, lifecycle_rules::show)
