@@ -18,12 +18,6 @@ use futures::{FutureExt as _, StreamExt as _, stream};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 
-/// A `GET` of this path on an expelled node returns [`ExpelledIndexSummary`] as JSON.
-pub const EXPELLED_INDEX_PATH: &str = "/admin/v1/recovery/expelled";
-/// A `GET` of this path returns the temporary [public key](crate::ticket::PublicKey) that an expelled node uses for
-/// transfers until it restarts.
-pub const EXPELLED_KEY_PATH: &str = "/admin/v1/recovery/expelled/public-key";
-
 /// A summary of the index of a node that a recovery has removed from its cell.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ExpelledIndexSummary {
