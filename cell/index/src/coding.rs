@@ -120,12 +120,6 @@ impl ErasureCodingUsage {
             + scheme.raw_bytes(self.copies_and_shards.bytes + self.shards_only.bytes)
             + self.garbage_raw_bytes
     }
-
-    /// The value of [`Self::raw_bytes`] once coding and garbage collection have finished.
-    pub fn eventual_raw_bytes(&self, scheme: ErasureScheme) -> u64 {
-        COPIES_PER_CHUNK * self.replicated_only.bytes
-            + scheme.raw_bytes(self.waiting.bytes + self.copies_and_shards.bytes + self.shards_only.bytes)
-    }
 }
 
 /// Returns the cell's totals by coding phase. They are all zero in a cell that does not use erasure coding.

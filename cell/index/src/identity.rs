@@ -8,7 +8,7 @@ use super::{
     version::Tags,
 };
 use crate::{
-    format::StoredUserKey,
+    legacy::StoredUserKey,
     queue::{Queue, topic::Topic},
 };
 use bulkhead_model::{AccessKeyId, Timestamp, restrictions::Restriction};

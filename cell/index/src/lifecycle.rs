@@ -28,7 +28,7 @@ pub enum TransitionMinSize {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(from = "crate::format::StoredLifecycleRule", into = "crate::format::StoredLifecycleRule")]
+#[serde(from = "crate::legacy::StoredLifecycleRule", into = "crate::legacy::StoredLifecycleRule")]
 pub struct LifecycleRule {
     pub id: String,
     pub is_enabled: bool,

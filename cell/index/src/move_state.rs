@@ -13,6 +13,7 @@ use super::{
         self,
         row_types::{AccountRowType, BucketRowType, CredentialRowType},
     },
+    legacy,
     record::{BlobId, Bucket, BucketId},
     undo,
 };
@@ -120,23 +121,13 @@ pub enum CopyScanProgress {
 /// The commands that perform this cell's part of a move.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum MoveCommand {
-    ChangePresence {
-        account: AccountId,
-        presence_command: PresenceCommand,
-        parameters: PresenceCommandParams,
-    },
+    ChangePresenceV11(legacy::ChangePresence),
     /// Registers a consumer of the account's change feed, unless it is already registered.
     AddFeedConsumer {
         account: AccountId,
         feed_consumer: String,
     },
-    /// Imports a page into a copy. Does nothing if the copy has already imported this step.
-    Import {
-        account: AccountId,
-        copy_start_epoch: Epoch,
-        import_step: u64,
-        page: Box<ImportPage>,
-    },
+    ImportV11(legacy::Import),
     /// Performs only the incremental cleanup that is part of every command, which deletes some rows of discarded
     /// buckets. Also deletes the change feed entries that no consumer needs.
     CleanUp,
@@ -146,35 +137,33 @@ pub enum MoveCommand {
         account: AccountId,
         feed_consumer: String,
     },
-    /// Deletes a copy if it is at exactly the import step `expected_import_step`. Unlike [`PresenceCommand::Discard`],
-    /// this allows a new copy to start at the same epoch.
-    DeleteCopy {
-        account: AccountId,
-        expected_import_step: u64,
-    },
+    DeleteCopyV13(legacy::DeleteCopy),
     /// Records the account's [`KmsKeyRegion`], unless it has one or is not served here.
     RecordKmsKeyRegion {
         account: AccountId,
         region: String,
     },
     // The following commands require format 14 or later.
-    /// Like `ChangePresence`, but deletes a copy only if `proof` shows that this is safe.
-    ChangePresenceWithProof {
+    /// Changes the account's state in this cell. Deletes a copy only if `proof` shows that this is safe.
+    ChangePresence {
         account: AccountId,
         presence_command: PresenceCommand,
         parameters: PresenceCommandParams,
         proof: DiscardProof,
     },
-    /// Like `DeleteCopy`, but deletes the copy only if `proof` shows that this is safe.
-    DeleteCopyWithProof {
+    /// Deletes a copy if it is at exactly `expected_import_step`, and `proof` shows that this is safe. Unlike
+    /// [`PresenceCommand::Discard`], this allows a new copy to start at the same epoch.
+    DeleteCopy {
         account: AccountId,
         expected_import_step: u64,
         proof: DiscardProof,
     },
-    /// Like `Import`, but rows may reference any live, encrypted blob of the account. Rejected if such a blob has been
-    /// released in the meantime. New blobs are indexed by the id under which they were encrypted, so that later pages
-    /// can reference them too.
-    ImportWithSharedBlobs {
+    /// Imports a page into a copy. Does nothing if the copy has already imported this step.
+    ///
+    /// Rows may reference any live, encrypted blob of the account. Rejected if such a blob has been released in the
+    /// meantime. New blobs are indexed by the id under which they were encrypted, so that later pages can reference
+    /// them too.
+    Import {
         account: AccountId,
         copy_start_epoch: Epoch,
         import_step: u64,
@@ -182,8 +171,8 @@ pub enum MoveCommand {
     },
     /// Stores the cell's private key for transfers, unless the cell already has one.
     CreateTransferPrivateKey(TransferPrivateKey),
-    /// Like `ImportWithSharedBlobs`, but rejected unless the copy is at the preceding step and at position
-    /// `expected_position`. The step alone is ambiguous, because a rebuilt copy reuses its step numbers.
+    /// Like `Import`, but rejected unless the copy is at the preceding step and at position `expected_position`. The
+    /// step alone is ambiguous, because a rebuilt copy reuses its step numbers.
     ImportAtPosition {
         account: AccountId,
         copy_start_epoch: Epoch,

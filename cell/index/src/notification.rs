@@ -2,7 +2,7 @@
 //! records require at least data format 14.
 
 use crate::{
-    format::V15,
+    legacy::StoredObjectEvent,
     queue::{MessageDestination, QueueId},
     record::{BucketId, Etag, Object, UploadId},
     storage_class::StorageClass,
@@ -162,6 +162,7 @@ pub struct BucketEvent {
 
 /// A change of a version or of a multipart upload.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(from = "StoredObjectEvent", into = "StoredObjectEvent")]
 pub struct ObjectEvent {
     pub kind: Kind,
     pub key: String,
@@ -169,14 +170,23 @@ pub struct ObjectEvent {
     /// The size and ETag of the object or part.
     pub size_and_etag: Option<(u64, Etag)>,
     pub upload_id: Option<UploadId>,
-    /// In an event of an upload, the number of the part. Otherwise the discriminant of a storage class: see
-    /// [`Self::with_storage_class`]. They share a field because the encoding of messages cannot be extended.
+    /// Only in events of uploads.
     pub part_number: Option<u16>,
+    /// Only in events of transitions and restores.
+    pub storage_class: Option<StorageClass>,
 }
 
 impl ObjectEvent {
     pub fn for_version(kind: Kind, key: &str, version: Option<ClientVersionId>) -> Self {
-        Self { kind, key: key.to_owned(), version, size_and_etag: None, upload_id: None, part_number: None }
+        Self {
+            kind,
+            key: key.to_owned(),
+            version,
+            size_and_etag: None,
+            upload_id: None,
+            part_number: None,
+            storage_class: None,
+        }
     }
 
     pub fn for_object(kind: Kind, key: &str, object: &Object) -> Self {
@@ -188,16 +198,5 @@ impl ObjectEvent {
 
     pub fn for_upload(kind: Kind, key: &str, upload_id: UploadId) -> Self {
         Self { upload_id: Some(upload_id), ..Self::for_version(kind, key, None) }
-    }
-
-    /// Records the storage class of the event's object, if the cell's data format is at least 15.
-    #[must_use]
-    pub fn with_storage_class(self, class: StorageClass, cell_format: u8) -> Self {
-        Self { part_number: (cell_format >= V15).then_some(class as u16), ..self }
-    }
-
-    pub fn storage_class(&self) -> Option<StorageClass> {
-        let discriminant = self.part_number.filter(|_| self.upload_id.is_none())?;
-        StorageClass::ALL.into_iter().find(|class| *class as u16 == discriminant)
     }
 }

@@ -206,12 +206,7 @@ pub struct LatestReplicationJob(pub u64);
 /// which already uses this cell's blob ids.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum IncomingVersion {
-    /// A replica. It keeps its version id and date, which determine its position in the key's history. If the version
-    /// already exists, only its tags and locks are updated.
-    Replica {
-        object: Bytes,
-        body: Option<Bytes>,
-    },
+    ReplicaV13(crate::legacy::Replica),
     DeleteMarker(VersionId),
     /// An object from a backup. It becomes a new version, unless the key has been written since the restore started at
     /// `started_at`.
@@ -220,8 +215,10 @@ pub enum IncomingVersion {
         body: Option<Bytes>,
         started_at: Timestamp,
     },
-    /// Like `Replica`, but keeps a legal hold that the bucket's owner has placed. Requires data format 14.
-    ReplicaKeepingLegalHold {
+    /// A replica. It keeps its version id and date, which determine its position in the key's history. If the version
+    /// already exists, only its tags and locks are updated, and a legal hold that the bucket's owner has placed is
+    /// kept. Requires data format 14.
+    Replica {
         object: Bytes,
         body: Option<Bytes>,
     },

@@ -77,8 +77,8 @@ pub enum RewindCommand {
         presence_params: PresenceCommandParams,
         day_length_ms: u64,
     },
-    /// Resumes the paused lifecycle rules of the account, or of one bucket.
-    ConfirmLifecycleRules { account: AccountId, bucket: Option<String> },
+    /// Superseded by [`crate::restrictions::RestrictionCommand`].
+    ConfirmLifecycleRulesV14(crate::legacy::ConfirmLifecycleRules),
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -4,6 +4,7 @@ use super::{Caller, NodeContext, OpError, bucket};
 use bulkhead_cell_index::{
     access::{BucketAccess, CorsRules},
     access_logging::LoggingConfig,
+    bucket_options::BucketOptions,
     encryption::BucketEncryption,
     keys,
     lifecycle::Lifecycle,
@@ -30,6 +31,7 @@ pub struct Response {
     pub cors: CorsRules,
     pub website: Option<WebsiteConfig>,
     pub is_deduplication_enabled: bool,
+    pub options: BucketOptions,
 }
 
 /// # Errors
@@ -50,5 +52,6 @@ pub async fn run(node: &NodeContext, caller: &Caller, call: Call, bucket: &Strin
         cors: view.cors(bucket.id)?,
         website: view.website(bucket.id)?,
         is_deduplication_enabled: keys::buckets::deduplication(bucket.id).get(view.reader())?.is_some(),
+        options: keys::buckets::options(bucket.id).get(view.reader())?.unwrap_or_default(),
     })
 }

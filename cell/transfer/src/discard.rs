@@ -29,11 +29,7 @@ impl TransferService {
             self.cancel_rewind(account, epoch).await?;
         }
 
-        let command = if matches!(presence_command, PresenceCommand::Prepare { .. } | PresenceCommand::Discard { .. }) {
-            MoveCommand::ChangePresenceWithProof { account, presence_command, parameters, proof }
-        } else {
-            MoveCommand::ChangePresence { account, presence_command, parameters }
-        };
+        let command = MoveCommand::ChangePresence { account, presence_command, parameters, proof };
         self.execute_and_get_status(account, command).await
     }
 
@@ -57,7 +53,7 @@ impl TransferService {
         expected_import_step: u64,
         proof: DiscardProof,
     ) -> Result<AccountStatus, TransferError> {
-        let command = MoveCommand::DeleteCopyWithProof { account, expected_import_step, proof };
+        let command = MoveCommand::DeleteCopy { account, expected_import_step, proof };
         self.execute_and_get_status(account, command).await
     }
 

@@ -126,9 +126,7 @@ impl TransferService {
                 expected_position: Box::new(expected_position),
                 page,
             },
-            None => {
-                MoveCommand::ImportWithSharedBlobs { account, copy_start_epoch: start_epoch, import_step: step, page }
-            }
+            None => MoveCommand::Import { account, copy_start_epoch: start_epoch, import_step: step, page },
         });
 
         self.start_import(

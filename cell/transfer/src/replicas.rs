@@ -356,7 +356,7 @@ impl TransferService {
 
         let existing_version =
             version_lookup::find_version(view.reader(), bucket.id, &key, version.client_version_id())?;
-        let make_version = |object, body| IncomingVersion::ReplicaKeepingLegalHold { object, body };
+        let make_version = |object, body| IncomingVersion::Replica { object, body };
 
         let incoming_version = match object.zip(outgoing) {
             None if name.is_foreign() => IncomingVersion::ImportedDeleteMarker(version),

@@ -118,8 +118,8 @@ impl TransferService {
                 encode_response(self.check_lock_support(account, &bucket).await)
             }
             ObjectLockCall::Restore(request) => encode_response(self.restore_with_locks(account, *request).await),
-            ObjectLockCall::FindLocked { records } => {
-                encode_response(find_locked(&records, self.node.env.clock.wall_time()))
+            ObjectLockCall::FindLocked(request) => {
+                encode_response(find_locked(&request.0.records, self.node.env.clock.wall_time()))
             }
         }
     }

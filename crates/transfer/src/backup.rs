@@ -7,7 +7,7 @@ use crate::{
     signing::PageSignatures,
     ticket::SealedBackupKey,
 };
-use bulkhead_model::{ClaimId, Timestamp};
+use bulkhead_model::{ClaimId, Timestamp, tagged::Tagged};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
@@ -148,7 +148,13 @@ pub enum ObjectLockCall {
     Restore(Box<RestoreObject>),
     /// Returns the position of the first [`CatalogueObject::record`] that has a legal hold or unexpired retention, as
     /// an `Option<u64>`.
-    FindLocked { records: Vec<String> },
+    FindLocked(Tagged<FindLocked>),
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct FindLocked {
+    pub records: Vec<String>,
 }
 
 /// The response to [`RestoreObject`].

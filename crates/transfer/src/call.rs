@@ -8,7 +8,7 @@
 //! account.
 //!
 //! Every call is safe to retry. Add new variants only at the end, because cells running other builds decode these
-//! types.
+//! types. A new call holds one [`Tagged`](bulkhead_model::tagged::Tagged) value, so that it can gain fields.
 
 use crate::{
     AccountPresence, PresenceCommand,

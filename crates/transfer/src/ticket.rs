@@ -193,7 +193,7 @@ impl TicketGrant {
             ObjectLockCall::Restore(object) => {
                 matches!(self, Self::RestoreLockedObjects { bucket } if *bucket == object.bucket)
             }
-            ObjectLockCall::FindLocked { .. } => matches!(self, Self::RestoreObjects { .. }),
+            ObjectLockCall::FindLocked(_) => matches!(self, Self::RestoreObjects { .. }),
             ObjectLockCall::CheckSupported { .. } => false,
         }
     }

@@ -6,6 +6,7 @@ use super::{ApplyResult, events, feeds, metering, moves, tombstones, transaction
 use crate::{
     access::{BucketAccess, CorsConfig, ObjectOwnership},
     bookkeeping::{BucketState, ClaimFence, DeletedBucket, OutboxMessage},
+    bucket_options::SetOption,
     command::{BucketChange, BucketModeConflict, CommandResponse, Rejection},
     encryption::BucketEncryption,
     keys::{self, row_types::BucketRowType},
@@ -16,7 +17,7 @@ use crate::{
     version::{BucketMode, BucketTags, ObjectLockConfig, Tags, Versioning},
 };
 use bulkhead_cell_limits::{BUCKET_TAGS_MAX, BUCKETS_PER_ACCOUNT_MAX};
-use bulkhead_model::{AccountId, ClaimId, api::usage::BucketQuota, fence, tombstone::DeletedResource};
+use bulkhead_model::{AccountId, ClaimId, api::usage::BucketQuota, fence, tagged::Tagged, tombstone::DeletedResource};
 use std::collections::BTreeSet;
 
 /// Creates a bucket, unless its claim has been fenced (invalidated).
@@ -188,6 +189,7 @@ pub(super) fn change(transaction: &mut Transaction<'_>, id: BucketId, change: Bu
             transaction.put(keys::buckets::deduplication(id), &DeduplicationEnabled)
         }
         BucketChange::Quota(quota) => set_quota(transaction, id, quota)?,
+        BucketChange::SetOption(Tagged(option)) => set_option(transaction, id, option)?,
         BucketChange::Website(None) => transaction.delete(keys::buckets::website(id)),
         BucketChange::Website(Some(website)) => transaction.put(keys::buckets::website(id), &website),
         BucketChange::Encryption { default, allows_customer_keys } => {
@@ -249,6 +251,20 @@ fn set_quota(transaction: &mut Transaction<'_>, bucket: BucketId, quota: BucketQ
         transaction.delete(row);
     }
 
+    Ok(())
+}
+
+fn set_option(transaction: &mut Transaction<'_>, bucket: BucketId, option: SetOption) -> ApplyResult<()> {
+    let row = keys::buckets::options(bucket);
+    let mut options = transaction.get(&row)?.unwrap_or_default();
+    let previous_value = options.values.remove(&option.name);
+    options.values.extend(option.value.map(|value| (option.name, value)));
+
+    if !options.values.is_empty() {
+        transaction.put(row, &options);
+    } else if previous_value.is_some() {
+        transaction.delete(row);
+    }
     Ok(())
 }
 

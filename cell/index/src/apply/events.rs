@@ -45,6 +45,7 @@ pub(super) fn publish(transaction: &mut Transaction<'_>, is_lifecycle_expiration
 
         for mut change in changes {
             change.kind = specific_event_kind(change.kind, verb, is_lifecycle_expiration);
+            change.storage_class = change.storage_class.filter(|_| transaction.cell_format >= V15);
             let mut cached_event = None;
             for (_, rule_id, destination) in targets.iter().filter(|(filter, ..)| filter.selects(&change)) {
                 let event =

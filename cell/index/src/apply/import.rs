@@ -48,7 +48,7 @@ pub(super) struct PageBlobs {
     pub replaced_blobs: Vec<ref_counts::BlobRef>,
 }
 
-pub(super) fn run(
+pub(crate) fn run(
     transaction: &mut Transaction<'_>,
     account: AccountId,
     (copy_start_epoch, page_number): (Epoch, u64),

@@ -27,32 +27,32 @@ mod feeds;
 mod garbage;
 mod idempotency;
 mod identities;
-mod import;
+pub(crate) mod import;
 mod inline;
 mod locks;
 mod metering;
-mod moves;
+pub(crate) mod moves;
 mod object_copies;
 mod objects;
 mod pending_work;
 mod queues;
 pub mod ref_counts;
 mod relocation;
-mod replicas;
+pub(crate) mod replicas;
 mod restrictions;
-mod rewind;
-mod scheduled_deletions;
+pub(crate) mod rewind;
+pub(crate) mod scheduled_deletions;
 mod secrets;
 mod sharing;
 mod ticks;
 mod tombstones;
-mod transaction;
+pub(crate) mod transaction;
 mod undo;
 mod undo_transfer;
 mod upload_epochs;
 mod uploads;
 mod usage;
-mod write;
+pub(crate) mod write;
 
 use super::{
     bookkeeping::StoredFleetId,
@@ -80,7 +80,7 @@ pub struct IndexStateMachine {
 
 /// The reason why the execution of a command ended early.
 #[derive(Debug)]
-enum ApplyError {
+pub(crate) enum ApplyError {
     /// The command is rejected. This is a normal outcome.
     Rejected(Rejection),
     /// The store cannot be read: the node must stop.
@@ -105,7 +105,7 @@ impl From<StoreError> for ApplyError {
     }
 }
 
-type ApplyResult<T = CommandResponse> = Result<T, ApplyError>;
+pub(crate) type ApplyResult<T = CommandResponse> = Result<T, ApplyError>;
 
 impl IndexStateMachine {
     /// Creates an index that rejects growth beyond `capacity`, which must be the same on every node of the cell.

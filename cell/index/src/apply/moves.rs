@@ -20,26 +20,17 @@ use bulkhead_transfer::{
 };
 
 pub(super) fn run(transaction: &mut Transaction<'_>, command: MoveCommand) -> ApplyResult {
-    if let MoveCommand::ChangePresence { account, presence_command, .. }
-    | MoveCommand::ChangePresenceWithProof { account, presence_command, .. } = &command
-    {
-        cell_recovery::check_presence_change_allowed(transaction, *account, *presence_command)?;
-    }
-
     match command {
-        MoveCommand::ChangePresence { account, presence_command, parameters } => {
-            change_presence(transaction, account, presence_command, parameters, None)?
-        }
-        MoveCommand::ChangePresenceWithProof { account, presence_command, parameters, proof } => {
-            change_presence(transaction, account, presence_command, parameters, Some(&proof))?
+        MoveCommand::ChangePresenceV11(command) => command.apply(transaction)?,
+        MoveCommand::ImportV11(command) => command.apply(transaction)?,
+        MoveCommand::DeleteCopyV13(command) => return run(transaction, command.into()),
+        MoveCommand::ChangePresence { account, presence_command, parameters, proof } => {
+            change_presence_if_allowed(transaction, account, presence_command, parameters, Some(&proof))?
         }
         MoveCommand::AddFeedConsumer { account, feed_consumer: consumer } => {
             feeds::ensure_consumer(transaction, account, consumer)?
         }
         MoveCommand::Import { account, copy_start_epoch, import_step, page } => {
-            import::run(transaction, account, (copy_start_epoch, import_step), *page, false)?
-        }
-        MoveCommand::ImportWithSharedBlobs { account, copy_start_epoch, import_step, page } => {
             import::run(transaction, account, (copy_start_epoch, import_step), *page, true)?
         }
         MoveCommand::ImportAtPosition { account, copy_start_epoch, import_step, expected_position, page } => {
@@ -83,11 +74,8 @@ pub(super) fn run(transaction: &mut Transaction<'_>, command: MoveCommand) -> Ap
         MoveCommand::AddPermanentFeedConsumer { account, feed_consumer: consumer } => {
             feeds::ensure_permanent_consumer(transaction, account, consumer)?
         }
-        MoveCommand::DeleteCopy { account, expected_import_step } => {
-            delete_copy(transaction, account, expected_import_step, None)?
-        }
-        MoveCommand::DeleteCopyWithProof { account, expected_import_step, proof } => {
-            delete_copy(transaction, account, expected_import_step, Some(&proof))?
+        MoveCommand::DeleteCopy { account, expected_import_step, proof } => {
+            delete_copy(transaction, account, expected_import_step, &proof)?
         }
         MoveCommand::CreateTransferPrivateKey(key) => {
             if transaction.get(&keys::meta::transfer_private_key())?.is_none() {
@@ -175,6 +163,18 @@ pub(super) fn on_account_deleted(transaction: &mut Transaction<'_>, account: Acc
     Ok(())
 }
 
+/// Like [`change_presence`], unless a recovery of the cell forbids the change.
+pub(crate) fn change_presence_if_allowed(
+    transaction: &mut Transaction<'_>,
+    account: AccountId,
+    presence_command: PresenceCommand,
+    parameters: PresenceCommandParams,
+    proof: Option<&DiscardProof>,
+) -> ApplyResult<()> {
+    cell_recovery::check_presence_change_allowed(transaction, account, presence_command)?;
+    change_presence(transaction, account, presence_command, parameters, proof)
+}
+
 pub(super) fn change_presence(
     transaction: &mut Transaction<'_>,
     account: AccountId,
@@ -241,13 +241,13 @@ fn delete_copy(
     transaction: &mut Transaction<'_>,
     account: AccountId,
     expected_import_step: u64,
-    proof: Option<&DiscardProof>,
+    proof: &DiscardProof,
 ) -> ApplyResult<()> {
     let state = move_state(transaction, account)?;
     if let AccountPresence::Copy { start_epoch: copy_start_epoch } = state.presence
         && state.import_step == expected_import_step
     {
-        discard::discard_account(transaction, account, proof)?;
+        discard::discard_account(transaction, account, Some(proof))?;
         transaction.cell_state.non_serving_account_count -= 1;
         let presence = AccountPresence::Absent { last_epoch: Epoch(copy_start_epoch.0.saturating_sub(1)) };
         transaction.put(

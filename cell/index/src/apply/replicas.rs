@@ -28,43 +28,33 @@ use bulkhead_model::{AccountId, Timestamp};
 use bulkhead_raft_store::{StateColumnFamily, StoreError};
 use bytes::Bytes;
 
+/// Rejects the command if a record from another cell cannot be decoded. Returning a storage error would stop this cell,
+/// as if its own data were corrupt.
+fn decode_object(object: &[u8]) -> Result<Object, Rejection> {
+    format::decode(object).map_err(|_| Rejection::InvalidImport)
+}
+
 pub(super) fn run(transaction: &mut Transaction<'_>, command: ReplicationCommand) -> ApplyResult {
-    // If a record from another cell cannot be decoded, reject the command. Returning a storage error would stop this
-    // cell, as if its own data were corrupt.
-    let decode_object = |object: Bytes| format::decode::<Object>(&object).map_err(|_| Rejection::InvalidImport);
     match command {
         ReplicationCommand::StoreVersion { bucket, key, version } => {
-            let object_and_bucket_state =
-                (ObjectRef { bucket, key: &key }, usage::load_bucket_state(transaction, bucket)?);
+            let target = (ObjectRef { bucket, key: &key }, usage::load_bucket_state(transaction, bucket)?);
             match version {
-                IncomingVersion::ReplicaKeepingLegalHold { object, body } => store_replica(
-                    transaction,
-                    object_and_bucket_state,
-                    decode_object(object)?,
-                    body,
-                    LegalHoldPolicy::KeepReplicaOwnerHold,
-                )?,
-                IncomingVersion::Replica { object, body } => store_replica(
-                    transaction,
-                    object_and_bucket_state,
-                    decode_object(object)?,
-                    body,
-                    LegalHoldPolicy::Overwrite,
-                )?,
+                IncomingVersion::ReplicaV13(replica) => replica.apply(transaction, target)?,
+                IncomingVersion::Replica { object, body } => {
+                    store_replica(transaction, target, &object, body, LegalHoldPolicy::KeepReplicaOwnerHold)?
+                }
                 IncomingVersion::Unsent { object, body } => {
-                    write::unsent::store_unsent(transaction, object_and_bucket_state, decode_object(object)?, body)?
+                    write::unsent::store_unsent(transaction, target, decode_object(&object)?, body)?
                 }
                 IncomingVersion::DeleteMarker(id) => {
-                    store_delete_marker(transaction, object_and_bucket_state, Version { id, name: VersionName::Own })?
+                    store_delete_marker(transaction, target, Version { id, name: VersionName::Own })?
                 }
-                IncomingVersion::ImportedDeleteMarker(version) => {
-                    store_delete_marker(transaction, object_and_bucket_state, version)?
-                }
+                IncomingVersion::ImportedDeleteMarker(version) => store_delete_marker(transaction, target, version)?,
                 IncomingVersion::Restored { object, body, started_at } => {
                     store_restored(
                         transaction,
-                        object_and_bucket_state,
-                        decode_object(object)?,
+                        target,
+                        decode_object(&object)?,
                         ContentSource::New(body),
                         VersionLocks::default(),
                         started_at,
@@ -73,18 +63,18 @@ pub(super) fn run(transaction: &mut Transaction<'_>, command: ReplicationCommand
                 IncomingVersion::RestoredWithSharedBlobs { object, references, started_at } => {
                     store_restored(
                         transaction,
-                        object_and_bucket_state,
-                        decode_object(object)?,
+                        target,
+                        decode_object(&object)?,
                         ContentSource::Shared(&references),
                         VersionLocks::default(),
                         started_at,
                     )?;
                 }
                 IncomingVersion::RestoredWithLocks { object, body, references, started_at } => {
-                    let object = decode_object(object)?;
+                    let object = decode_object(&object)?;
                     let content = references.as_ref().map_or(ContentSource::New(body), ContentSource::Shared);
                     let locks = VersionLocks::from_attributes(&object.attributes, transaction.time());
-                    store_restored(transaction, object_and_bucket_state, object, content, locks, started_at)?;
+                    store_restored(transaction, target, object, content, locks, started_at)?;
                 }
             }
         }
@@ -107,13 +97,14 @@ pub(super) fn run(transaction: &mut Transaction<'_>, command: ReplicationCommand
     Ok(CommandResponse::Ok)
 }
 
-fn store_replica(
+pub(crate) fn store_replica(
     transaction: &mut Transaction<'_>,
     (object_ref, state): (ObjectRef<'_>, BucketState),
-    object: Object,
+    object: &[u8],
     body: Option<Bytes>,
     legal_hold_policy: LegalHoldPolicy,
 ) -> ApplyResult<()> {
+    let object = decode_object(object)?;
     let version = object.version.filter(|version| !version.is_null()).ok_or(Rejection::InvalidImport)?;
     match version_lookup::find_version(transaction, object_ref.bucket, object_ref.key, version.client_version_id())? {
         Some(stored_version) => {

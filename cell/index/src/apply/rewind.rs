@@ -19,7 +19,6 @@ use crate::{
         row_types::{AccountRowType, BucketRowType, RewindRule},
     },
     lifecycle::{Lifecycle, TransitionMinSize},
-    move_state::MoveCommand,
     point_in_time::{PointInTimeBucket, PointInTimeView},
     record::{Bucket, BucketId, Object},
     restrictions::ConfigItemKind,
@@ -44,14 +43,8 @@ pub(super) fn run(transaction: &mut Transaction<'_>, command: RewindCommand) -> 
         RewindCommand::Cancel { account, id } => cancel(transaction, account, id)?,
         RewindCommand::ActivateCopy { account, copy_epoch, epoch, presence_params: parameters, day_length_ms } => {
             let was_copy = matches!(moves::move_state(transaction, account)?.presence, AccountPresence::Copy { .. });
-            moves::run(
-                transaction,
-                MoveCommand::ChangePresence {
-                    account,
-                    presence_command: PresenceCommand::Activate { start_epoch: copy_epoch, epoch },
-                    parameters,
-                },
-            )?;
+            let activate = PresenceCommand::Activate { start_epoch: copy_epoch, epoch };
+            moves::change_presence_if_allowed(transaction, account, activate, parameters, None)?;
 
             // If the account was already active, the command is a retry. Pausing again would pause lifecycle rules that
             // an operator has since confirmed.
@@ -59,9 +52,7 @@ pub(super) fn run(transaction: &mut Transaction<'_>, command: RewindCommand) -> 
                 scheduled_deletions::pause_deletions_and_reset_timers(transaction, account, day_length_ms)?;
             }
         }
-        RewindCommand::ConfirmLifecycleRules { account, bucket } => {
-            scheduled_deletions::resume_lifecycle_rules(transaction, account, bucket.as_deref())?
-        }
+        RewindCommand::ConfirmLifecycleRulesV14(command) => command.apply(transaction)?,
     }
 
     Ok(CommandResponse::Ok)
@@ -70,7 +61,7 @@ pub(super) fn run(transaction: &mut Transaction<'_>, command: RewindCommand) -> 
 /// Starts a rewind. `safeguard_params` contains the length of a day in milliseconds and the id of the account's default
 /// KMS key, which the service manages. It is `None` for commands of cell format version 12, whose rewinds lack the
 /// [safeguards against data loss](Rewind::has_data_loss_safeguards).
-pub(super) fn start(
+pub(crate) fn start(
     transaction: &mut Transaction<'_>,
     account: AccountId,
     id: u32,

@@ -129,7 +129,7 @@ pub(super) fn pause_selected_lifecycle_rules(
 }
 
 /// Resumes the paused rules of an account, or of one of its buckets.
-pub(super) fn resume_lifecycle_rules(
+pub(crate) fn resume_lifecycle_rules(
     transaction: &mut Transaction<'_>,
     account: AccountId,
     only_bucket: Option<&str>,

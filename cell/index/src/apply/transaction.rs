@@ -17,7 +17,7 @@ use std::collections::BTreeMap;
 
 /// The changes of one command. They are sorted by column family and key, so that the same changes always produce the
 /// same list of mutations on every replica.
-pub(super) struct Transaction<'a> {
+pub(crate) struct Transaction<'a> {
     view: &'a dyn StateReader,
     /// The changed rows. A value of `None` deletes the row.
     writes: BTreeMap<(StateColumnFamily, Vec<u8>), Option<Vec<u8>>>,

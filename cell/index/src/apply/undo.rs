@@ -14,7 +14,7 @@ use crate::{
     undo::{OBJECT_KIND, PreviousValue, UndoCommand, UndoDays, UndoItem, UndoLog, UndoSize, UndoWindow, existed_at},
 };
 use bulkhead_cell_limits::undo::RECORDS_EXPIRED_PER_COMMAND;
-use bulkhead_model::{AccountId, Epoch, Timestamp};
+use bulkhead_model::{AccountId, Epoch, Timestamp, tagged::Tagged};
 use bulkhead_raft_store::{StateColumnFamily, StoreError};
 use bytes::Bytes;
 use std::collections::{BTreeMap, btree_map::Entry};
@@ -34,13 +34,13 @@ pub(super) fn run(transaction: &mut Transaction<'_>, command: UndoCommand) -> Ap
         UndoCommand::ExpireRecords { account, up_to, is_before_retention_ends } => {
             expire_records(transaction, account, up_to, is_before_retention_ends)?
         }
-        UndoCommand::BeginRewind { account, id, scope } => rewind::start(transaction, account, id, scope, None)?,
+        UndoCommand::BeginRewindV12(command) => command.apply(transaction)?,
         UndoCommand::ApplyRewindPage { account, id, expected_page_count, page } => {
             rewind::apply_page(transaction, account, (id, expected_page_count), page)?
         }
         UndoCommand::TransferLog { account, transfer } => undo_transfer::run(transaction, account, transfer)?,
-        UndoCommand::BucketHistory { account, bucket, command } => {
-            bucket_history::run(transaction, account, &bucket, command)?
+        UndoCommand::BucketHistory(Tagged(change)) => {
+            bucket_history::run(transaction, change.account, &change.bucket, change.command)?
         }
     }
 

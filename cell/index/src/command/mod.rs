@@ -3,19 +3,21 @@
 //!
 //! The proposing node sets times and ids, and the state machine (`apply`) decides the outcome. Commands are stored in
 //! the Raft log, so their existing encodings must never change. "Format N" below means version N of that encoding: see
-//! [`crate::format`].
+//! [`crate::format`]. A new variant should hold one [`Tagged`] value, so that it can gain fields.
 
 use super::{
     access::{CorsRules, Grants, ObjectOwnership, PublicAccessBlock},
     access_logging::LoggingConfig,
     bookkeeping::{LifecyclePass, LifecycleReport},
     bucket_import::{BucketImportAction, BucketImportCommand},
+    bucket_options::SetOption,
     cell_recovery::RecoveryCommand,
     coding::CodingCommand,
     encryption::{AccountKeyCommand, DefaultEncryption, EncryptObject, Encryption},
     feed::FeedCommand,
     format::Record,
     identity::{AccessKeyLastUse, AccountConfigChange, AccountConfigRevision},
+    legacy::RetiredCommand,
     lifecycle::{LifecycleRule, TransitionMinSize},
     metering::MeteringCommand,
     move_state::MoveCommand,
@@ -37,6 +39,7 @@ use super::{
 use crate::replication::{IncomingVersion, ReplicationCommand};
 use bulkhead_model::{
     AccessKeyId, AccountId, ClaimId, Epoch, FleetId, NodeId, RequestId, Timestamp, api::usage::BucketQuota,
+    tagged::Tagged,
 };
 use bulkhead_s3::Call;
 use bytes::Bytes;
@@ -86,7 +89,7 @@ pub enum Command {
         node: NodeId,
     },
     /// A placeholder that reserves the variant index which `CreateBucket` had in format 1. The other `V1` variants do
-    /// the same for their commands. See `format/commands.rs`.
+    /// the same for their commands. See [`crate::legacy`].
     CreateBucketV1(RetiredCommand),
     /// Deletes the bucket of this name only if it has this id: the name may belong to a newer bucket by now.
     DeleteBucket {
@@ -287,8 +290,8 @@ impl Command {
         | Self::Replication(ReplicationCommand::StoreVersion {
             bucket,
             version:
-                IncomingVersion::Replica { .. }
-                | IncomingVersion::ReplicaKeepingLegalHold { .. }
+                IncomingVersion::ReplicaV13(_)
+                | IncomingVersion::Replica { .. }
                 | IncomingVersion::DeleteMarker(_)
                 | IncomingVersion::ImportedDeleteMarker(_),
             ..
@@ -344,11 +347,6 @@ pub struct SetAccount {
     pub deleted_keys: Vec<AccessKeyId>,
 }
 
-/// A type without values, for the placeholders that reserve the variant indexes of commands that occur only in old
-/// logs.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum RetiredCommand {}
-
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum BucketChange {
     /// Enables or suspends versioning.
@@ -392,17 +390,19 @@ pub enum BucketChange {
     Deduplication { enabled: bool },
     /// Replaces the quota. Lowering it deletes nothing. Needs format 15.
     Quota(BucketQuota),
+    /// Sets or removes one of the bucket's [options](crate::bucket_options). Needs format 16.
+    SetOption(Tagged<SetOption>),
 }
 
 impl BucketChange {
-    /// The S3 call that makes the change.
+    /// The S3 call whose permission a request needs to create a bucket with this change.
     pub fn s3_call(&self) -> Call {
         match self {
             Self::Versioning { .. } => Call::PutBucketVersioning,
             Self::ObjectLock { .. } => Call::PutObjectLockConfiguration,
             Self::Tags(_) | Self::MergeTags { .. } => Call::TagResource,
             Self::Lifecycle { .. } => Call::PutBucketLifecycleConfiguration,
-            Self::Policy(_) => Call::PutBucketPolicy,
+            Self::Policy(_) | Self::SetOption(_) => Call::PutBucketPolicy,
             Self::PublicAccessBlock(_) => Call::PutPublicAccessBlock,
             Self::Cors(_) => Call::PutBucketCors,
             Self::Website(_) => Call::PutBucketWebsite,
@@ -434,6 +434,7 @@ impl BucketChange {
             Self::Replication(rules) => rules.as_ref().map_or(13, Record::version),
             Self::SuspendAcceleration | Self::Notifications { .. } | Self::Deduplication { .. } => 14,
             Self::Quota(_) => 15,
+            Self::SetOption(_) => 16,
         }
     }
 }

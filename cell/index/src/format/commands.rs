@@ -1,9 +1,4 @@
-//! The encodings of commands. Like a stored record, a command can be extended with more fields at its end. A *format*
-//! is a version of the encoding.
-//!
-//! A command's *number* is the index of its variant in `Command`. Four commands got a new number when format 4 added
-//! fields to them. Without these fields they are still written under their legacy numbers, so that nodes that read only
-//! older formats can apply them.
+//! The encodings of commands, and the format that each one needs.
 //!
 //! Since format 14, any bytes after the command are its `RequestDetails`: the details of the client's request for event
 //! notifications.
@@ -12,6 +7,7 @@ use super::{V1, V4, V5, V6, V7, V8, V9, V10, V11, V12, V13, V14, V15, V16, forma
 use crate::{
     command::{BucketChange, Command, CommandEnvelope, DeleteObject, ObjectChange, PutObject},
     identity::AccountConfigChange,
+    legacy::{self, first_commands},
     move_state::MoveCommand,
     notification::ListenerCommand,
     replication::{IncomingVersion, ReplicationCommand},
@@ -19,40 +15,7 @@ use crate::{
     version::VersionAttributes,
 };
 use bulkhead_model::{AccountId, Epoch, RequestId, Timestamp};
-use bulkhead_raft_store::record::{BodyError, Record, TRUNCATED_BODY, append_unversioned, read_padded};
-
-const PUT_PART: u8 = 12;
-const PUT_SETTINGS: u8 = 21;
-const CREATE_BUCKET: u8 = 22;
-const PUT_OBJECT: u8 = 24;
-const CREATE_UPLOAD: u8 = 25;
-const DELETE_OBJECTS: u8 = 26;
-
-/// Pairs of a command's current number and its number before format 4.
-const LEGACY_NUMBERS: [(u8, u8); 4] = [(CREATE_BUCKET, 5), (PUT_OBJECT, 9), (DELETE_OBJECTS, 10), (CREATE_UPLOAD, 11)];
-
-/// Returns, for each field that was appended to a command after format 1, the format that added it. These are the
-/// command's last fields, in this order, and each has a default that is encoded as one zero byte.
-fn added_field_formats(number: u8) -> &'static [u8] {
-    match number {
-        // The field `changes`.
-        CREATE_BUCKET => &[V4],
-        // Tags, retention, legal hold, ACL, encryption.
-        CREATE_UPLOAD => &[V4, V4, V4, V6, V10],
-        // The same fields as for an upload, and `assumes_no_default_kms_key`.
-        PUT_OBJECT => &[V4, V4, V4, V6, V10, V10],
-        // The part's `manifest` and `origin_blob_ids`.
-        PUT_PART => &[V14, V14],
-        // The account's `reserved_capacity`.
-        PUT_SETTINGS => &[V7],
-        _ => &[],
-    }
-}
-
-/// Returns the number of trailing bytes that `format` omits from a command.
-fn omitted_byte_count(number: u8, format: u8) -> usize {
-    added_field_formats(number).iter().filter(|added_in| **added_in > format).count()
-}
+use bulkhead_raft_store::record::{BodyError, Record, append_unversioned};
 
 /// Whether format 1 can express the deletion.
 fn fits_format_1(object: &DeleteObject) -> bool {
@@ -89,7 +52,11 @@ fn has_object_of_format_14(command: &Command) -> bool {
         return headers.storage_class().min_format() == V14;
     }
     let Command::Replication(ReplicationCommand::StoreVersion { version, .. }) = command else { return false };
-    matches!(version, IncomingVersion::Replica { object, .. } | IncomingVersion::Restored { object, .. } if object.first() == Some(&V14))
+    matches!(
+        version,
+        IncomingVersion::ReplicaV13(legacy::Replica { object, .. }) | IncomingVersion::Restored { object, .. }
+            if object.first() == Some(&V14)
+    )
 }
 
 /// Whether the command stores a version from another bucket or a backup, which older builds cannot decode.
@@ -98,8 +65,8 @@ fn stores_version_of_format_15(command: &Command) -> bool {
     match version {
         IncomingVersion::RestoredWithLocks { .. } | IncomingVersion::ImportedDeleteMarker(_) => true,
         IncomingVersion::DeleteMarker(_) => false,
-        IncomingVersion::Replica { object, .. }
-        | IncomingVersion::ReplicaKeepingLegalHold { object, .. }
+        IncomingVersion::ReplicaV13(legacy::Replica { object, .. })
+        | IncomingVersion::Replica { object, .. }
         | IncomingVersion::Restored { object, .. }
         | IncomingVersion::RestoredWithSharedBlobs { object, .. }
         | IncomingVersion::Unsent { object, .. } => object.first() == Some(&V15),
@@ -109,16 +76,16 @@ fn stores_version_of_format_15(command: &Command) -> bool {
 fn format_for_move(command: &MoveCommand) -> u8 {
     match command {
         // The rows of an imported page are encoded in the formats that the source cell wrote.
-        MoveCommand::Import { page, .. } => page.required_formats().fold(V11, u8::max),
-        MoveCommand::ImportWithSharedBlobs { page, .. } | MoveCommand::ImportAtPosition { page, .. } => {
+        MoveCommand::ImportV11(legacy::Import { page, .. }) => page.required_formats().fold(V11, u8::max),
+        MoveCommand::Import { page, .. } | MoveCommand::ImportAtPosition { page, .. } => {
             page.required_formats().fold(V14, u8::max)
         }
-        MoveCommand::ChangePresence { .. } | MoveCommand::AddFeedConsumer { .. } | MoveCommand::CleanUp => V11,
+        MoveCommand::ChangePresenceV11(_) | MoveCommand::AddFeedConsumer { .. } | MoveCommand::CleanUp => V11,
         MoveCommand::AddPermanentFeedConsumer { .. }
-        | MoveCommand::DeleteCopy { .. }
+        | MoveCommand::DeleteCopyV13(_)
         | MoveCommand::RecordKmsKeyRegion { .. } => V13,
-        MoveCommand::ChangePresenceWithProof { .. }
-        | MoveCommand::DeleteCopyWithProof { .. }
+        MoveCommand::ChangePresence { .. }
+        | MoveCommand::DeleteCopy { .. }
         | MoveCommand::StartImportSession { .. }
         | MoveCommand::CreateTransferPrivateKey(_) => V14,
         MoveCommand::ChangeStandbySource { .. } => V15,
@@ -134,7 +101,8 @@ impl Record for CommandEnvelope {
 
     fn version(&self) -> u8 {
         match &self.command {
-            Command::Undo(UndoCommand::BucketHistory { .. }) => V16,
+            Command::Undo(UndoCommand::BucketHistory(_)) => V16,
+            Command::ChangeBucket { change, .. } if change.required_format() > V15 => change.required_format(),
             Command::Recovery(_)
             | Command::Restriction(..)
             | Command::ResendReplicas(..)
@@ -179,8 +147,7 @@ impl Record for CommandEnvelope {
             | Command::MaintainPacks(_) => V14,
             Command::Rewind(_)
             | Command::Replication(ReplicationCommand::StoreVersion {
-                version: IncomingVersion::ReplicaKeepingLegalHold { .. },
-                ..
+                version: IncomingVersion::Replica { .. }, ..
             }) => V14,
             Command::Replication(
                 ReplicationCommand::StoreVersion {
@@ -229,24 +196,7 @@ impl Record for CommandEnvelope {
 
     fn write(&self, format: u8, bytes: Vec<u8>) -> Vec<u8> {
         let bytes = append_unversioned(&(self.proposed_at, self.request_id, self.routed_account_and_epoch), bytes);
-        let command_offset = bytes.len();
-        let mut bytes = match &self.command {
-            Command::DeleteObjects { bucket, objects, .. } if format < V4 => {
-                let objects: Vec<_> = objects.iter().map(|object| (&object.key, &object.condition)).collect();
-                append_unversioned(&(DELETE_OBJECTS, bucket, objects), bytes)
-            }
-            command => append_unversioned(command, bytes),
-        };
-
-        let number = bytes[command_offset];
-        if format < V4
-            && let Some((_, legacy_number)) =
-                LEGACY_NUMBERS.iter().find(|(current_number, _)| *current_number == number)
-        {
-            bytes[command_offset] = *legacy_number;
-        }
-
-        bytes.truncate(bytes.len() - omitted_byte_count(number, format));
+        let bytes = first_commands::write(&self.command, format, bytes);
         match &self.request_details {
             Some(request_details) => append_unversioned(request_details, bytes),
             None => bytes,
@@ -256,23 +206,7 @@ impl Record for CommandEnvelope {
     fn read(format: u8, body: &[u8]) -> Result<(Self, usize), BodyError> {
         let ((proposed_at, request_id, routed_account_and_epoch), rest): (EnvelopeHeader, _) =
             postcard::take_from_bytes(body)?;
-        let (&number, fields) = rest.split_first().ok_or(TRUNCATED_BODY)?;
-        let current_number = LEGACY_NUMBERS.iter().find(|(_, legacy_number)| *legacy_number == number && format < V4);
-        let number = current_number.map_or(number, |(current_number, _)| *current_number);
-        let (command, trailing_bytes) = if number == DELETE_OBJECTS && format < V4 {
-            let ((bucket, objects), rest) = postcard::take_from_bytes::<(_, Vec<_>)>(fields)?;
-            let to_delete_object = |(key, condition)| DeleteObject {
-                key,
-                version: None,
-                condition,
-                if_match_modified_at: None,
-                if_match_size: None,
-            };
-            let objects = objects.into_iter().map(to_delete_object).collect();
-            (Command::DeleteObjects { bucket, objects, bypass_governance: false }, rest.len())
-        } else {
-            read_padded(Some(number), fields, omitted_byte_count(number, format))?
-        };
+        let (command, trailing_bytes) = first_commands::read(format, rest)?;
 
         let (request_details, trailing_bytes) = if format >= V14 && trailing_bytes > 0 {
             postcard::take_from_bytes(&body[body.len() - trailing_bytes..])

@@ -2,8 +2,6 @@
 //! encodings. [`bulkhead_raft_store::record`] explains how formats work.
 
 mod commands;
-mod rules;
-mod user_keys;
 
 use super::{
     access::{BucketAccess, CorsConfig},
@@ -13,6 +11,7 @@ use super::{
         OutboxMessage, RecordedOutcome, StoredFleetId,
     },
     bucket_import::BucketImportRecord,
+    bucket_options::BucketOptions,
     cell_recovery::{GcProtectedEpochs, LastFreshnessMarker, RecoveryRecord, UncheckedAccountRecord},
     coding::{CodedBlob, ErasureCodingDueTime, ErasureCodingUsage},
     command::{BucketModeConflict, CommandResponse, Rejection},
@@ -20,8 +19,8 @@ use super::{
     directory_recovery::{DirectoryRecoveryNotes, StoredTombstone},
     encryption::{AccountKey, RootKeys},
     feed::{Feed, FeedEntry},
-    identity::{AccessKeyLastUse, AccountConfigRevision, Identity, IdentityProvider, ManagedPolicy},
-    lifecycle::Lifecycle,
+    identity::{AccessKeyLastUse, AccountConfigRevision, Identity, IdentityProvider, ManagedPolicy, UserAccessKey},
+    lifecycle::{Lifecycle, LifecycleRule},
     metering::{MeteredBucketName, MeteredHour, MeteredTraffic, VersionCountProgress},
     move_state::{AccountSecret, KmsKeyRegion, MoveState, TransferPrivateKey},
     named_key::{KeyAlias, NamedKey},
@@ -46,10 +45,9 @@ use super::{
     website::WebsiteConfig,
 };
 use crate::rewind::Rewind;
+use bulkhead_model::tagged::Tagged;
 pub use bulkhead_raft_store::record::{FormatError, Record, decode, encode};
-use bulkhead_raft_store::{fields_added_later, records};
-pub(crate) use rules::{StoredLifecycleRule, format_for_lifecycle_rules};
-pub(crate) use user_keys::StoredUserKey;
+use bulkhead_raft_store::{fields_added_later, record, records};
 
 /// The first format.
 const V1: u8 = 1;
@@ -58,20 +56,20 @@ const V2: u8 = 2;
 /// Adds the checksum algorithms beyond S3's first five.
 const V3: u8 = 3;
 /// Adds versions, tags, object locks and lifecycle rules.
-const V4: u8 = 4;
+pub(crate) const V4: u8 = 4;
 /// Adds bucket policies, public access blocks, CORS rules, websites, users, groups and managed policies.
 const V5: u8 = 5;
 /// Adds ACLs, and the last uses of access keys.
-const V6: u8 = 6;
+pub(crate) const V6: u8 = 6;
 /// Adds the fleet that the cell belongs to, and the capacity reservations of accounts.
-const V7: u8 = 7;
+pub(crate) const V7: u8 = 7;
 /// Adds identity providers.
 const V8: u8 = 8;
 /// Adds change feeds, the hashes of buckets' rows, atomic account updates, account imports, access logs and hourly
 /// usage.
 const V9: u8 = 9;
 /// Adds encryption at rest.
-const V10: u8 = 10;
+pub(crate) const V10: u8 = 10;
 /// Adds moves of accounts.
 const V11: u8 = 11;
 /// Adds undo logs and rewinds.
@@ -85,7 +83,8 @@ pub const V14: u8 = 14;
 /// rotation of secrets, and the history of rewritten deduplication packs. From this format on, quotas and capacity
 /// count the bytes actually stored.
 pub const V15: u8 = 15;
-/// Adds the erasure of keys from undo logs, the undo retention of buckets, and the permission to read undo logs.
+/// Adds the erasure of keys from undo logs, the undo retention of buckets, the permission to read undo logs, and bucket
+/// options.
 pub const V16: u8 = 16;
 /// The newest format that this build reads.
 pub const NEWEST_FORMAT: u8 = V16;
@@ -175,9 +174,44 @@ records! {
     PausedItem => "a paused rule",
     ReplicationSummary => "the deliveries to a destination",
     OriginalConfigItem => "withdrawn access";
-    V16;
-    BucketHistory => "the history of a bucket",
-    SweepPosition => "the position of an erasure";
+}
+
+/// Implements [`Record`] for a type that is stored as [`Tagged`], which every new record should be. After the type's
+/// first format, list each field that was added later with its format. A value that sets such a field is then not
+/// imported into a cell that cannot read it.
+macro_rules! tagged_record {
+    ($record:ty => $name:literal, $first_format:expr $(, $field:ident: $format:expr)*) => {
+        impl Record for $record {
+            const TYPE_NAME: &'static str = $name;
+            const NEWEST_FORMAT: u8 = NEWEST_FORMAT;
+
+            fn version(&self) -> u8 {
+                $first_format$(.max(if record::is_default(&self.$field) { 0 } else { $format }))*
+            }
+
+            fn write(&self, _format: u8, bytes: Vec<u8>) -> Vec<u8> {
+                record::append_unversioned(&Tagged(self), bytes)
+            }
+
+            fn read(_format: u8, body: &[u8]) -> Result<(Self, usize), record::BodyError> {
+                let (Tagged(value), rest) = postcard::take_from_bytes::<Tagged<Self>>(body)?;
+                Ok((value, rest.len()))
+            }
+        }
+    };
+}
+
+tagged_record!(BucketHistory => "the history of a bucket", V16);
+tagged_record!(SweepPosition => "the position of an erasure", V16);
+tagged_record!(BucketOptions => "a bucket's options", V16);
+
+impl Record for UserAccessKey {
+    const TYPE_NAME: &'static str = "a user's access key";
+    const NEWEST_FORMAT: u8 = V15;
+
+    fn version(&self) -> u8 {
+        if self.custom.is_some() { V15 } else { V5 }
+    }
 }
 
 impl Record for Message {
@@ -204,6 +238,11 @@ impl Record for ReplicationConfig {
     fn version(&self) -> u8 {
         self.rules.iter().map(|rule| rule.destination.min_format()).fold(V13, u8::max)
     }
+}
+
+/// The oldest format that can express these rules.
+pub(crate) fn format_for_lifecycle_rules(rules: &[LifecycleRule]) -> u8 {
+    if rules.iter().all(|rule| rule.transitions.is_empty()) { V4 } else { V14 }
 }
 
 impl Record for Lifecycle {

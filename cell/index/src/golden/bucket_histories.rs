@@ -1,16 +1,15 @@
-//! Golden tests for the histories of buckets, which format 16 adds.
+//! Golden tests for the histories and options of buckets, which format 16 adds.
 
 use super::GoldenLines;
 use crate::{
-    command::{Command, CommandEnvelope},
+    bucket_options::{BucketOptions, SetOption},
+    command::{BucketChange, Command, CommandEnvelope},
     keys,
+    record::BucketId,
     testing::account,
-    undo::{
-        UndoCommand,
-        bucket_history::{BucketHistory, BucketHistoryCommand, Erasure, SweepPosition},
-    },
+    undo::bucket_history::{BucketHistory, BucketHistoryCommand, Erasure, SweepPosition},
 };
-use bulkhead_model::Timestamp;
+use bulkhead_model::{Timestamp, tagged::Tagged};
 
 #[test]
 fn bucket_history_matches_golden_bytes() {
@@ -19,24 +18,31 @@ fn bucket_history_matches_golden_bytes() {
     lines.add("BucketHistory", &BucketHistory { days: Some(1), expired_up_to: Timestamp(2), erasures });
     lines.add("SweepPosition", &SweepPosition { key: "k".into(), time: Timestamp(2) });
 
+    let envelope = |command| CommandEnvelope {
+        proposed_at: Timestamp(3),
+        request_id: None,
+        routed_account_and_epoch: None,
+        request_details: None,
+        command,
+    };
     for command in [
         BucketHistoryCommand::SetDays(Some(1)),
         BucketHistoryCommand::Erase { key: "k".into(), is_prefix: true },
         BucketHistoryCommand::Expire,
         BucketHistoryCommand::Sweep,
     ] {
-        let envelope = CommandEnvelope {
-            proposed_at: Timestamp(3),
-            request_id: None,
-            routed_account_and_epoch: None,
-            request_details: None,
-            command: Command::Undo(UndoCommand::BucketHistory { account: account(1), bucket: "b".into(), command }),
-        };
-        lines.add("Command", &envelope);
+        lines.add("Command", &envelope(Command::Undo(command.for_bucket(account(1), "b".into()))));
     }
 
-    let row_keys =
-        [keys::accounts::bucket_history(account(1), "b").key, keys::undo::sweep_position(account(1), "b").key];
+    lines.add("BucketOptions", &BucketOptions { values: [("n".into(), "v".into())].into() });
+    let change = BucketChange::SetOption(Tagged(SetOption { name: "n".into(), value: Some("v".into()) }));
+    lines.add("Command", &envelope(Command::ChangeBucket { bucket: BucketId(1), change }));
+
+    let row_keys = [
+        keys::accounts::bucket_history(account(1), "b").key,
+        keys::undo::sweep_position(account(1), "b").key,
+        keys::buckets::options(BucketId(1)).key,
+    ];
     lines.0.extend(row_keys.map(|key| format!("Key {}", hex::encode(key))));
     assert_eq!(lines.0, include_str!("v16.txt").lines().collect::<Vec<_>>());
 }

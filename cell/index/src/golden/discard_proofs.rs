@@ -14,14 +14,14 @@ fn discard_proofs_match_golden_bytes() {
     let mut lines = GoldenLines::default();
     let account = account();
     let epoch = Epoch(2);
-    let delete_copy = |proof| MoveCommand::DeleteCopyWithProof { account, expected_import_step: 1, proof };
+    let delete_copy = |proof| MoveCommand::DeleteCopy { account, expected_import_step: 1, proof };
     let presence_command = PresenceCommand::Discard { start_epoch: epoch };
     let parameters = PresenceCommandParams::default();
 
     for (name, command) in [
         (
             "Provisional",
-            MoveCommand::ChangePresenceWithProof {
+            MoveCommand::ChangePresence {
                 account,
                 presence_command,
                 parameters,

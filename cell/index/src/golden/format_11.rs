@@ -6,6 +6,7 @@ use crate::{
     bookkeeping::{BucketState, CellState, DeletedBucket},
     command::{Command, CommandEnvelope, Outcome, Rejection},
     feed::RowChange,
+    legacy,
     move_state::{
         AccountSecret, BucketMetadata, BucketPage, CopyPosition, CopyScanProgress, ImportPage, MoveCommand, MoveState,
     },
@@ -89,8 +90,9 @@ fn commands() -> Vec<(&'static str, MoveCommand)> {
     let epoch = Epoch(4);
     let parameters =
         || PresenceCommandParams { feed_consumer: "f".into(), last_claim_id: ClaimId(5), first_feed_entry_as_owner: 6 };
-    let change_presence =
-        |presence_command| MoveCommand::ChangePresence { account, presence_command, parameters: parameters() };
+    let change_presence = |presence_command| {
+        MoveCommand::ChangePresenceV11(legacy::ChangePresence { account, presence_command, parameters: parameters() })
+    };
 
     vec![
         ("Prepare", change_presence(PresenceCommand::Prepare { start_epoch, kept_copy_epoch: Some(Epoch(2)) })),
@@ -102,7 +104,12 @@ fn commands() -> Vec<(&'static str, MoveCommand)> {
         ("Follow", MoveCommand::AddFeedConsumer { account, feed_consumer: "f".into() }),
         (
             "Import",
-            MoveCommand::Import { account, copy_start_epoch: start_epoch, import_step: 300, page: Box::new(page()) },
+            MoveCommand::ImportV11(legacy::Import {
+                account,
+                copy_start_epoch: start_epoch,
+                import_step: 300,
+                page: Box::new(page()),
+            }),
         ),
         ("Sweep", MoveCommand::CleanUp),
     ]

@@ -5,6 +5,7 @@ use super::{GoldenLines, account};
 use crate::{
     bookkeeping::CellState,
     command::{Command, CommandEnvelope, Outcome, Rejection},
+    legacy,
     rewind::{Rewind, RewindItemCounts, RewindPage, RewindPageAction, RewindPosition, RewindScope},
     undo::{BlobRefCounts, CellUndoState, PreviousValue, UndoCommand, UndoDays, UndoLog, UndoSize},
 };
@@ -87,7 +88,7 @@ fn add_command_samples(lines: &mut GoldenLines, time: Timestamp, scope: RewindSc
         ("SetDefault", UndoCommand::SetDefaultDays { days: 7, settings_version: 1 }),
         ("SetDays", UndoCommand::SetDays { account, days: Some(7) }),
         ("Forget", UndoCommand::ExpireRecords { account, up_to: time, is_before_retention_ends: true }),
-        ("BeginRestore", UndoCommand::BeginRewind { account, id: 1, scope }),
+        ("BeginRestore", UndoCommand::BeginRewindV12(legacy::BeginRewind { account, id: 1, scope })),
         (
             "Identities",
             apply_page(

@@ -5,6 +5,7 @@ use super::{GoldenLines, account, object};
 use crate::{
     bookkeeping::CellState,
     command::{BucketChange, Command, CommandEnvelope},
+    legacy,
     move_state::{KmsKeyRegion, MoveCommand},
     record::{BucketId, Object},
     replication::{IncomingVersion, ReplicationCommand, ReplicationStatus, ReplicationStatusUpdate},
@@ -44,12 +45,15 @@ pub(super) fn add_samples(lines: &mut GoldenLines) {
     for (name, command) in [
         ("Pin", Command::Move(MoveCommand::AddPermanentFeedConsumer { account, feed_consumer: "f".into() })),
         ("KeepRegion", Command::Move(MoveCommand::RecordKmsKeyRegion { account, region: "r".into() })),
-        ("Forget", Command::Move(MoveCommand::DeleteCopy { account, expected_import_step: 1 })),
+        ("Forget", Command::Move(MoveCommand::DeleteCopyV13(legacy::DeleteCopy { account, expected_import_step: 1 }))),
         (
             "Replication",
             Command::ChangeBucket { bucket, change: BucketChange::Replication(Some(replication_config())) },
         ),
-        ("Replica", store_version(IncomingVersion::Replica { object: encoded_object(), body: body() })),
+        (
+            "Replica",
+            store_version(IncomingVersion::ReplicaV13(legacy::Replica { object: encoded_object(), body: body() })),
+        ),
         ("Marker", store_version(IncomingVersion::DeleteMarker(version))),
         (
             "Restored",

@@ -4,6 +4,7 @@
 use super::{GoldenLines, account, object};
 use crate::{
     command::{Command, CommandEnvelope},
+    legacy,
     lifecycle::{Lifecycle, TransitionMinSize},
     record::{BucketId, Object},
     replication::{IncomingVersion, ReplicationCommand, ReplicationStatus},
@@ -42,7 +43,7 @@ fn rewind_safeguards_match_golden_bytes() {
     };
 
     lines.add("Restore.is_guarded", &rewind);
-    let version = IncomingVersion::ReplicaKeepingLegalHold { object: Bytes::from_static(&[1]), body: None };
+    let version = IncomingVersion::Replica { object: Bytes::from_static(&[1]), body: None };
     let copy_start_epoch = Epoch(1);
     let epoch = Epoch(2);
     let parameters = PresenceCommandParams::default();
@@ -73,7 +74,13 @@ fn rewind_safeguards_match_golden_bytes() {
                 day_length_ms: 4,
             }),
         ),
-        ("ConfirmRules", Command::Rewind(RewindCommand::ConfirmLifecycleRules { account, bucket: Some("b".into()) })),
+        (
+            "ConfirmRules",
+            Command::Rewind(RewindCommand::ConfirmLifecycleRulesV14(legacy::ConfirmLifecycleRules {
+                account,
+                bucket: Some("b".into()),
+            })),
+        ),
     ] {
         lines.add(
             &format!("Command.{name}"),

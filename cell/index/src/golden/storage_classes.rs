@@ -5,6 +5,7 @@ use crate::{
     access::BucketAccess,
     command::{BucketChange, Command, CommandEnvelope, ObjectChange, PutObject},
     format::V14,
+    legacy,
     lifecycle::{Lifecycle, LifecycleRule, ObjectFilter, TransitionMinSize},
     record::{BucketId, Layout, Object, Upload, UploadId},
     replication::{IncomingVersion, ReplicationCommand},
@@ -64,7 +65,10 @@ fn storage_classes_match_golden_bytes() {
     for (name, command) in [
         ("PutObject", Command::PutObject(put)),
         ("CreateUpload", create),
-        ("Replica", store_version(IncomingVersion::Replica { object: encoded_object(), body: None })),
+        (
+            "Replica",
+            store_version(IncomingVersion::ReplicaV13(legacy::Replica { object: encoded_object(), body: None })),
+        ),
         (
             "Restored",
             store_version(IncomingVersion::Restored { object: encoded_object(), body: None, started_at: time }),

@@ -62,7 +62,7 @@ fn undo_log_transfer_matches_golden_bytes() {
         );
     }
 
-    let command = Command::Move(MoveCommand::ImportWithSharedBlobs {
+    let command = Command::Move(MoveCommand::Import {
         account: account(),
         copy_start_epoch: Epoch(1),
         import_step: 2,

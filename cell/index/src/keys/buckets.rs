@@ -20,6 +20,7 @@
 //! | `0f`, bucket id | [`DeduplicationEnabled`], while it is enabled |
 //! | `10`, bucket id | [`BucketQuotaRecord`], if there is a quota |
 //! | `11`, bucket id | [`BucketImportRecord`], if the bucket is or was open for importing |
+//! | `12`, bucket id | [`BucketOptions`], if there are any |
 
 use super::{
     Row, parse_utf8,
@@ -31,6 +32,7 @@ use crate::{
     access_logging::LoggingConfig,
     bookkeeping::{BucketState, ClaimFence, LifecycleReport},
     bucket_import::BucketImportRecord,
+    bucket_options::BucketOptions,
     digest::BucketDigest,
     lifecycle::Lifecycle,
     notification::NotificationRules,
@@ -172,6 +174,10 @@ pub fn quota(bucket: BucketId) -> Row<BucketQuotaRecord> {
 
 pub fn import(bucket: BucketId) -> Row<BucketImportRecord> {
     Row::new(FAMILY, key_with_row_type(BucketRowType::Import as u8, &bucket.0.to_be_bytes()))
+}
+
+pub fn options(bucket: BucketId) -> Row<BucketOptions> {
+    Row::new(FAMILY, key_with_row_type(BucketRowType::Options as u8, &bucket.0.to_be_bytes()))
 }
 
 pub fn digest(bucket: BucketId) -> Row<BucketDigest> {

@@ -160,6 +160,7 @@ row_types! {
         Deduplication = 15: Tenant, 14, Restored, None;
         Quota = 16: Tenant, 15, RestoredIfDeleted, None;
         Import = 17: Tenant, 15, Kept, None;
+        Options = 18: Tenant, 16, Restored, None;
     }
 }
 

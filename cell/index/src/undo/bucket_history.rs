@@ -15,11 +15,12 @@ use crate::{
     rewind::{self, RewindScope},
 };
 use bulkhead_cell_limits::undo::BUCKET_EXPIRY_INTERVAL;
-use bulkhead_model::{AccountId, Timestamp};
+use bulkhead_model::{AccountId, Timestamp, tagged::Tagged};
 use bulkhead_raft_store::{StateReader, StoreError};
 use serde::{Deserialize, Serialize};
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
 pub struct BucketHistory {
     /// The bucket's own retention period. With 0, changes of its objects get no records.
     pub days: Option<u16>,
@@ -29,6 +30,7 @@ pub struct BucketHistory {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
 pub struct Erasure {
     pub key: String,
     /// Whether every key that begins with `key` is erased.
@@ -38,12 +40,14 @@ pub struct Erasure {
 
 /// The first record that a sweep has yet to examine.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
 pub struct SweepPosition {
     pub key: String,
     pub time: Timestamp,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
 pub enum BucketHistoryCommand {
     /// Sets the bucket's retention period. `None` selects that of the account.
     SetDays(Option<u16>),
@@ -55,6 +59,20 @@ pub enum BucketHistoryCommand {
     Expire,
     /// Deletes some of the erased and expired records.
     Sweep,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct ChangeHistory {
+    pub account: AccountId,
+    pub bucket: String,
+    pub command: BucketHistoryCommand,
+}
+
+impl BucketHistoryCommand {
+    pub fn for_bucket(self, account: AccountId, bucket: String) -> UndoCommand {
+        UndoCommand::BucketHistory(Tagged(ChangeHistory { account, bucket, command: self }))
+    }
 }
 
 impl Erasure {
@@ -150,7 +168,7 @@ pub(super) fn due_commands(
         } else {
             continue;
         };
-        commands.push(UndoCommand::BucketHistory { account, bucket, command });
+        commands.push(command.for_bucket(account, bucket));
     }
 
     Ok(commands)

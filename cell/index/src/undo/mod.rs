@@ -19,11 +19,11 @@ use super::{
         row_types::{AccountRowType, RewindRule},
     },
     record::ObjectHead,
-    rewind::{RewindPage, RewindScope},
+    rewind::RewindPage,
 };
 use crate::date;
 use bulkhead_cell_limits::undo::RETENTION_AFTER_SUSPENSION;
-use bulkhead_model::{AccountId, Timestamp, restrictions::Restriction};
+use bulkhead_model::{AccountId, Timestamp, restrictions::Restriction, tagged::Tagged};
 use bulkhead_policy::READ_UNDO_LOG;
 use bulkhead_raft_store::{Cursor, StateReader, StoreError};
 use bytes::Bytes;
@@ -171,12 +171,7 @@ pub enum UndoCommand {
         up_to: Timestamp,
         is_before_retention_ends: bool,
     },
-    /// Starts a rewind. Does nothing if the last rewind has this id.
-    BeginRewind {
-        account: AccountId,
-        id: u32,
-        scope: RewindScope,
-    },
+    BeginRewindV12(crate::legacy::BeginRewind),
     /// Applies one page of a rewind. Does nothing unless exactly `expected_page_count` pages have been applied so far.
     ApplyRewindPage {
         account: AccountId,
@@ -190,11 +185,7 @@ pub enum UndoCommand {
         transfer: transfer::UndoLogTransfer,
     },
     /// Requires data format 16.
-    BucketHistory {
-        account: AccountId,
-        bucket: String,
-        command: bucket_history::BucketHistoryCommand,
-    },
+    BucketHistory(Tagged<bucket_history::ChangeHistory>),
 }
 
 /// Returns the period that an account's undo log covers, or `None` if it has no undo log.

@@ -121,7 +121,7 @@ fn records_json(event: &BucketEvent, event_name: &str, object: Value, account: A
         ("s3", Value::from_iter(s3)),
     ]);
 
-    match event.object.as_ref().and_then(|change| Some((change.kind, change.storage_class()?.name()))) {
+    match event.object.as_ref().and_then(|change| Some((change.kind, change.storage_class?.name()))) {
         Some((Kind::Transitioned, class)) => {
             record["lifecycleEventData"]["transitionEventData"]["destinationStorageClass"] = class.into();
         }
@@ -144,7 +144,7 @@ fn object_json(event: &BucketEvent, object_event: &ObjectEvent, key: &str) -> Va
         ("eTag", object_event.size_and_etag.map(|(_, etag)| etag::format(&etag)).into()),
         ("versionId", object_event.version.map(version_id::format).into()),
         ("uploadId", object_event.upload_id.map(upload_id::format).into()),
-        ("partNumber", object_event.upload_id.and(object_event.part_number).into()),
+        ("partNumber", object_event.part_number.into()),
         ("sequencer", format!("{:016X}", event.sequencer).into()),
     ];
 
@@ -175,15 +175,12 @@ fn form_encoded(key: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use bulkhead_cell_index::{
-        format::{V14, V15},
-        storage_class::StorageClass,
-    };
+    use bulkhead_cell_index::storage_class::StorageClass;
     use bulkhead_model::Timestamp;
 
     #[test]
-    fn transition_reports_its_class_from_format_15_on() {
-        for (format, expected) in [(V14, None), (V15, Some("GLACIER_IR"))] {
+    fn transition_reports_its_class_if_the_event_has_one() {
+        for (storage_class, expected) in [(None, None), (Some(StorageClass::GlacierIr), Some("GLACIER_IR"))] {
             let change = ObjectEvent::for_version(Kind::Transitioned, "k", None);
             let event = BucketEvent {
                 time: Timestamp(1_234),
@@ -191,7 +188,7 @@ mod tests {
                 bucket: "b".into(),
                 rule_id: "r".into(),
                 request_details: None,
-                object: Some(change.with_storage_class(StorageClass::GlacierIr, format)),
+                object: Some(ObjectEvent { storage_class, ..change }),
             };
             let json: Value = serde_json::from_str(&to_json(&event, AccountId::PROBE, "region")).expect("JSON");
 

@@ -24,7 +24,7 @@ use bulkhead_index_testing::{
 use bulkhead_model::Timestamp;
 
 fn history_command(command: BucketHistoryCommand) -> Command {
-    Command::Undo(UndoCommand::BucketHistory { account: account(1), bucket: "b".into(), command })
+    Command::Undo(command.for_bucket(account(1), "b".into()))
 }
 
 pub(super) fn erase_command(key: &str, is_prefix: bool) -> Command {

@@ -70,7 +70,7 @@ pub(super) fn stored_events(test_index: &TestIndex) -> Vec<String> {
     {
         let MessageBody::Event(event) = message.body else { panic!("the queue should contain only events") };
         assert!(std::mem::replace(&mut last_sequencer, event.sequencer) < event.sequencer);
-        events.extend(event.object.map(|object| match object.storage_class() {
+        events.extend(event.object.map(|object| match object.storage_class {
             Some(class) => format!("{:?} {} {}", object.kind, object.key, class.name()),
             None => format!("{:?} {}", object.kind, object.key),
         }));
@@ -137,10 +137,7 @@ fn retried_replicas_restores_and_unsent_writes_emit_one_event_each() {
     }];
 
     let commands = [
-        store_version_command(
-            "replica",
-            IncomingVersion::ReplicaKeepingLegalHold { object: encoded_object_copy(), body: None },
-        ),
+        store_version_command("replica", IncomingVersion::Replica { object: encoded_object_copy(), body: None }),
         store_version_command("replica", IncomingVersion::DeleteMarker(VersionId::new(START_TIME, 9))),
         store_version_command(
             "restored",

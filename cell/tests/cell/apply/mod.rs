@@ -4,6 +4,7 @@
 mod accounts;
 mod bucket_histories;
 mod bucket_imports;
+mod bucket_options;
 mod bucket_quotas;
 mod buckets;
 mod chunk_owners;

@@ -9,7 +9,7 @@ use super::{
 use bulkhead_cell_index::{
     cell_key::CellKey,
     command::{Command, CommandEnvelope, CommandResponse, ObjectChange, PutObject, Rejection},
-    keys,
+    keys, legacy,
     move_state::{self, MoveCommand, UNSERVED_EPOCH},
 };
 use bulkhead_cell_transfer::{digests, export, origins::ReusableBlobs, translate};
@@ -53,7 +53,11 @@ pub(super) fn change_presence_command(command: PresenceCommand, first_feed_entry
         last_claim_id: ClaimId(10),
         first_feed_entry_as_owner,
     };
-    Command::Move(MoveCommand::ChangePresence { account: account(1), presence_command: command, parameters })
+    Command::Move(MoveCommand::ChangePresenceV11(legacy::ChangePresence {
+        account: account(1),
+        presence_command: command,
+        parameters,
+    }))
 }
 
 /// Copies the rows of account 1 from one index to another, a page at a time. Both cells use the same encryption keys,
@@ -94,8 +98,7 @@ impl AccountCopier {
         let copy_start_epoch = self.copy_start_epoch;
         let step = move_state.import_step + 1;
         let page = Box::new(translated.page);
-        let import =
-            MoveCommand::ImportWithSharedBlobs { account: account(1), copy_start_epoch, import_step: step, page };
+        let import = MoveCommand::Import { account: account(1), copy_start_epoch, import_step: step, page };
         (Command::Move(import), exported.is_last)
     }
 

@@ -3,7 +3,7 @@
 use super::create_object_lock_bucket;
 use bulkhead_cell_index::{
     command::{Command, ObjectChange, PutObject},
-    format,
+    format, legacy,
     list::ListQuery,
     record::{BucketId, Object},
     replication::{IncomingVersion, ReplicationCommand},
@@ -55,9 +55,9 @@ impl DestinationBucket {
 
         let object = format::encode(&object).into();
         let version = if self.uses_legacy_command {
-            IncomingVersion::Replica { object, body }
+            IncomingVersion::ReplicaV13(legacy::Replica { object, body })
         } else {
-            IncomingVersion::ReplicaKeepingLegalHold { object, body }
+            IncomingVersion::Replica { object, body }
         };
 
         self.test_index.run_ok(Command::Replication(ReplicationCommand::StoreVersion {

@@ -12,7 +12,7 @@ use bulkhead_cell_index::{
     command::{BucketChange, Command, CommandResponse, ExpirationTarget, LifecycleActionOutcome, PutObject, Rejection},
     encryption::{Encryption, EncryptionKeyKind, NamedKeyRef},
     identity::AccountConfigChange,
-    keys,
+    keys, legacy,
     lifecycle::{Expiration, LifecycleRule, ObjectFilter, TransitionMinSize},
     move_state,
     named_key::{KeyDeletionSchedule, KeyState, NamedKey},
@@ -72,7 +72,10 @@ pub(super) fn try_expire(test_index: &mut TestIndex, bucket_name: &str, key: &st
 }
 
 fn confirm_rules_command(bucket: Option<&str>) -> Command {
-    Command::Rewind(RewindCommand::ConfirmLifecycleRules { account: account(1), bucket: bucket.map(Into::into) })
+    Command::Rewind(RewindCommand::ConfirmLifecycleRulesV14(legacy::ConfirmLifecycleRules {
+        account: account(1),
+        bucket: bucket.map(Into::into),
+    }))
 }
 
 fn schedule_key_deletion(test_index: &mut TestIndex, key_number: u8, delete_at: Timestamp) {
@@ -228,11 +231,11 @@ fn rewind_replicated_bucket(uses_current_rewind_command: bool) -> (bool, Vec<Str
     if uses_current_rewind_command {
         start_rewind(&mut test_index, whole_account_scope(rewind_point)).expect("within the window");
     } else {
-        test_index.run_ok(Command::Undo(UndoCommand::BeginRewind {
+        test_index.run_ok(Command::Undo(UndoCommand::BeginRewindV12(legacy::BeginRewind {
             account: account(1),
             id: 0,
             scope: whole_account_scope(rewind_point),
-        }));
+        })));
     }
 
     assert_eq!(finish_rewind(&mut test_index).counts.deleted, 1);

@@ -9,7 +9,7 @@ use super::{
 };
 use bulkhead_cell_index::{
     command::{Command, CommandEnvelope, ObjectChange},
-    feed,
+    feed, legacy,
     move_state::{self, MoveCommand},
     record::BucketId,
     version::{ClientVersionId, VersionId},
@@ -115,8 +115,9 @@ fn deleted_copy_can_be_recreated_and_stale_delete_is_ignored() {
     let bucket = create_versioned_bucket(&mut source, "one", 1);
     put(&mut source, bucket, "k");
 
-    let delete_copy =
-        |expected_import_step| Command::Move(MoveCommand::DeleteCopy { account: account(1), expected_import_step });
+    let delete_copy = |expected_import_step| {
+        Command::Move(MoveCommand::DeleteCopyV13(legacy::DeleteCopy { account: account(1), expected_import_step }))
+    };
     let presence =
         |test_index: &TestIndex| move_state::load(&test_index.store, account(1)).expect("in-memory read").presence;
     source.run_ok(delete_copy(0));

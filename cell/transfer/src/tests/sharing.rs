@@ -179,12 +179,7 @@ async fn page_is_rejected_if_blob_was_released_after_translation() {
 
         let step = target.status().await.import_step + 1;
         let page = Box::new(stale_translation.expect("the translation needs no new blob ids").page);
-        let import = MoveCommand::ImportWithSharedBlobs {
-            account: account(1),
-            copy_start_epoch: Epoch(1),
-            import_step: step,
-            page,
-        };
+        let import = MoveCommand::Import { account: account(1), copy_start_epoch: Epoch(1), import_step: step, page };
         let error = target.transfer_service.execute(Command::Move(import)).await.expect_err("the blob was deleted");
         assert!(matches!(error, TransferError::Rejected(Rejection::BlobNotShareable)), "{error}");
         assert!(matches!(TransferFailure::from(error), TransferFailure::Transient(_)));

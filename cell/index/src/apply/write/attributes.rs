@@ -20,7 +20,7 @@ use bulkhead_model::Timestamp;
 
 /// How the legal hold of a source version is applied to its replica.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(in crate::apply) enum LegalHoldPolicy {
+pub(crate) enum LegalHoldPolicy {
     /// The source can remove only a hold that was replicated from it, and not one that the replica's owner has placed.
     KeepReplicaOwnerHold,
     /// The source's value replaces the replica's. Commands of cell format version 13 use this policy.
@@ -66,11 +66,11 @@ pub(in crate::apply) fn change_attributes(
     let (row, mut object) =
         row_and_object(object_ref, stored_version).ok_or(Rejection::IsDeleteMarker { version, is_current: false })?;
     if change == ObjectChange::RestoreObject {
-        let cell_format = transaction.cell_format;
         let event = |kind| ObjectEvent::for_object(kind, object_ref.key, &object);
         transaction.record_event(object_ref.bucket, || event(Kind::RestoreRequested));
-        transaction.record_event(object_ref.bucket, || {
-            event(Kind::RestoreCompleted).with_storage_class(object.headers.storage_class(), cell_format)
+        transaction.record_event(object_ref.bucket, || ObjectEvent {
+            storage_class: Some(object.headers.storage_class()),
+            ..event(Kind::RestoreCompleted)
         });
         return Ok(with_version_id(state.mode.versioning, &object, CommandResponse::Ok));
     }

@@ -33,7 +33,8 @@ use crate::{
     version::{ClientVersionId, Version, VersionAttributes, VersionName, Versioning},
     version_lookup::{self, StoredVersion},
 };
-pub(super) use attributes::{LegalHoldPolicy, change_attributes, row_and_object, update_replica};
+pub(crate) use attributes::LegalHoldPolicy;
+pub(super) use attributes::{change_attributes, row_and_object, update_replica};
 use bulkhead_model::Timestamp;
 use bulkhead_raft_store::StoreError;
 use bytes::Bytes;
@@ -43,7 +44,7 @@ pub(super) use versions::newest_delete_marker;
 
 /// Identifies an object by its bucket and key.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct ObjectRef<'c> {
+pub(crate) struct ObjectRef<'c> {
     pub bucket: BucketId,
     pub key: &'c str,
 }

@@ -66,9 +66,9 @@ fn transition(
     };
     let object = Object { headers: object.headers.with_storage_class(item.storage_class), ..object };
     transaction.put(row, &object);
-    let cell_format = transaction.cell_format;
-    transaction.record_event(bucket, || {
-        ObjectEvent::for_object(Kind::Transitioned, key, &object).with_storage_class(item.storage_class, cell_format)
+    transaction.record_event(bucket, || ObjectEvent {
+        storage_class: Some(item.storage_class),
+        ..ObjectEvent::for_object(Kind::Transitioned, key, &object)
     });
     Ok(LifecycleActionOutcome::Applied { freed_bytes: 0 })
 }

@@ -2,9 +2,10 @@
 
 use super::{BackupError, BackupRepository, Chain};
 use crate::upgrade;
+use bulkhead_model::tagged::Tagged;
 use bulkhead_transfer::{
     CellClient,
-    backup::ObjectLockCall,
+    backup::{FindLocked, ObjectLockCall},
     call::Call,
     chain_scan::{ObjectFilter, ObjectSelector},
 };
@@ -30,7 +31,7 @@ impl Chain {
             }
 
             let records = objects.iter().map(|selected| selected.object.record.clone()).collect();
-            let call = Call::ObjectLock(ObjectLockCall::FindLocked { records });
+            let call = Call::ObjectLock(ObjectLockCall::FindLocked(Tagged(FindLocked { records })));
             let response = cell_client.call_with_error_code::<Option<u64>>(&call).await;
             let position = response.map_err(|error| upgrade::lock_search_error(cell, error))?;
 

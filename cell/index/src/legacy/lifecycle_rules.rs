@@ -1,16 +1,10 @@
 //! The stored form of a lifecycle rule. A rule without transitions is encoded exactly as in format 4.
 
-use super::{V4, V14};
 use crate::{
     lifecycle::{Expiration, LifecycleRule, NoncurrentExpiration, ObjectFilter},
     transition::Transition,
 };
 use serde::{Deserialize, Serialize};
-
-/// The oldest format that can express these rules.
-pub(crate) fn format_for_lifecycle_rules(rules: &[LifecycleRule]) -> u8 {
-    if rules.iter().all(|rule| rule.transitions.is_empty()) { V4 } else { V14 }
-}
 
 #[derive(Serialize, Deserialize)]
 pub(crate) struct StoredLifecycleRule {

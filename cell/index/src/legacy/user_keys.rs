@@ -1,18 +1,8 @@
 //! The stored form of a user's access key. Unless it is a custom key, it is encoded exactly as in format 5.
 
-use super::{Record, V5, V15};
 use crate::identity::{CustomKeyDetails, UserAccessKey};
 use bulkhead_model::Timestamp;
 use serde::{Deserialize, Serialize};
-
-impl Record for UserAccessKey {
-    const TYPE_NAME: &'static str = "a user's access key";
-    const NEWEST_FORMAT: u8 = V15;
-
-    fn version(&self) -> u8 {
-        if self.custom.is_some() { V15 } else { V5 }
-    }
-}
 
 #[derive(Serialize, Deserialize)]
 pub(crate) struct StoredUserKey {
