@@ -1,7 +1,4 @@
 //! Finds the key with which a call encrypts or decrypts an object: SSE-S3, SSE-KMS or SSE-C.
-//!
-//! Every new object is encrypted once all nodes of the cell can read encrypted objects. Until then, a request for
-//! encryption is rejected.
 
 use super::{
     Caller, NodeContext, OpError,

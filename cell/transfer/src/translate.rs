@@ -45,7 +45,7 @@ pub fn new_blob_ids_max(transfer_page: &TransferPage) -> Result<usize, StoreErro
 }
 
 /// Translates a page for the copy in `view`, taking new ids from `new_ids`. The page must be imported with the
-/// command `ImportWithSharedBlobs` or `ImportAtPosition`.
+/// command `Import` or `ImportAtPosition`.
 ///
 /// # Errors
 /// Fails if the store or the page cannot be read.
