@@ -4,6 +4,37 @@ use super::{NodeJobs, NodeLoad, NodeStatus, NodeStorage};
 use crate::api::endpoint::EndpointStatus;
 use serde::{Deserialize, Serialize};
 
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CellSummary {
+    /// The node that received the request, and the peers that responded to it in time. The state of the other nodes is
+    /// unknown.
+    pub nodes: Vec<NodeSummary>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NodeSummary {
+    pub status: NodeStatus,
+    /// The node's load, without the list of accounts.
+    pub load: NodeLoad,
+    /// The node's storage, without the list of extents.
+    pub storage: NodeStorage,
+    /// Only the jobs whose last step failed.
+    pub jobs: NodeJobs,
+    pub endpoint: EndpointStatus,
+    /// Changes whenever the cell's bucket replication rules change.
+    pub replication_revision: Option<u64>,
+    /// The damage that the node has found in its copy of the index.
+    #[serde(default)]
+    pub index_damage: Option<String>,
+    #[serde(default)]
+    pub recovery: Option<super::IndexRecovery>,
+    #[serde(default)]
+    pub requests: Vec<RequestCounts>,
+    #[serde(default)]
+    #[serde(rename = "pending")]
+    pub accounts_needing_action: super::AccountsNeedingAction,
+}
+
 /// Kinds of requests that often fail independently of each other.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
