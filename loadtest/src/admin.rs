@@ -6,13 +6,11 @@ use crate::{
     tls::{self, TlsClient},
 };
 use anyhow::Context as _;
-use bulkhead_model::{
-    AccessKeyId, AccountId,
-    api::{
-        cell::{AccountDocument, NodeLoad, NodeStatus, NodeStorage, PlaintextSecretKey},
-        error::ApiError,
-        faults::{Fault, FaultPermit, FaultStatus, LeftoverBucket, SimulatedUsage},
-    },
+use bulkhead_model::api::{
+    cell::{INJECT_FAULT, NODE_STATUS, NodeStatus},
+    error::ApiError,
+    faults::Fault,
+    typed_endpoint::{Endpoint, ResolvedEndpoint, has_body},
 };
 use bytes::Bytes;
 use http::{Method, Request};
@@ -57,55 +55,7 @@ impl AdminClient {
     /// # Errors
     /// Fails if the node does not respond.
     pub async fn status(&self) -> Result<NodeStatus, CallError> {
-        self.call(Method::GET, "/admin/v1/status", None::<&()>).await
-    }
-
-    /// Returns the state of the node's chunks and disks.
-    ///
-    /// # Errors
-    /// Fails if the node does not respond.
-    pub async fn storage_report(&self) -> Result<NodeStorage, CallError> {
-        self.call(Method::GET, "/admin/v1/storage", None::<&()>).await
-    }
-
-    /// Returns the accounts whose requests are queued or rejected.
-    ///
-    /// # Errors
-    /// Fails if the node does not respond.
-    pub async fn tenant_load(&self) -> Result<NodeLoad, CallError> {
-        self.call(Method::GET, "/admin/v1/load", None::<&()>).await
-    }
-
-    /// Gives the node a temporary permission to inject faults.
-    ///
-    /// # Errors
-    /// Fails if the node does not allow fault injection.
-    pub async fn allow_faults(&self, permit: &FaultPermit) -> Result<(), CallError> {
-        self.call(Method::PUT, "/admin/v1/drill", Some(permit)).await
-    }
-
-    /// Returns the node's fault injection permission and its active faults.
-    ///
-    /// # Errors
-    /// Fails if the node does not respond.
-    pub async fn fault_status(&self) -> Result<FaultStatus, CallError> {
-        self.call(Method::GET, "/admin/v1/drill", None::<&()>).await
-    }
-
-    /// Revokes the fault injection permission and removes all faults.
-    ///
-    /// # Errors
-    /// Fails if the node does not respond.
-    pub async fn disallow_faults(&self) -> Result<(), CallError> {
-        self.call(Method::DELETE, "/admin/v1/drill", None::<&()>).await
-    }
-
-    /// Returns the buckets that interrupted certifications left behind, with their accounts.
-    ///
-    /// # Errors
-    /// Fails if the node does not respond.
-    pub async fn leftover_buckets(&self) -> Result<Vec<LeftoverBucket>, CallError> {
-        self.call(Method::GET, "/admin/v1/drill/left", None::<&()>).await
+        self.get(NODE_STATUS).await
     }
 
     /// Injects one fault.
@@ -113,56 +63,10 @@ impl AdminClient {
     /// # Errors
     /// Fails if the node has no fault injection permission. A killed node does not respond, which counts as success.
     pub async fn inject_fault(&self, fault: &Fault) -> Result<(), CallError> {
-        match self.call(Method::POST, "/admin/v1/drill/fault", Some(fault)).await {
+        match self.call(INJECT_FAULT, fault).await {
             Err(CallError::NoResponse(_)) if *fault == Fault::Kill => Ok(()),
             result => result,
         }
-    }
-
-    /// Sets the simulated usage, which makes the cell behave as if it were fuller than it is. The API calls it
-    /// "ballast".
-    ///
-    /// # Errors
-    /// Fails unless the node has been given a fault injection permission whose purpose is certification.
-    pub async fn set_simulated_usage(&self, usage: SimulatedUsage) -> Result<(), CallError> {
-        self.call(Method::PUT, "/admin/v1/drill/ballast", Some(&usage)).await
-    }
-
-    /// Creates or updates an account.
-    ///
-    /// # Errors
-    /// Fails if the cell rejects the request.
-    pub async fn put_account(&self, account: AccountId, document: &AccountDocument) -> Result<(), CallError> {
-        self.call(Method::PUT, &format!("/admin/v1/accounts/{account}/document"), Some(document)).await
-    }
-
-    /// Deletes an account without buckets.
-    ///
-    /// # Errors
-    /// Fails if the account has buckets.
-    pub async fn delete_account(&self, account: AccountId) -> Result<(), CallError> {
-        self.call(Method::DELETE, &format!("/admin/v1/accounts/{account}"), None::<&()>).await
-    }
-
-    /// Creates an access key for an account.
-    ///
-    /// # Errors
-    /// Fails if the cell rejects the request.
-    pub async fn put_key(
-        &self,
-        account: AccountId,
-        key: &AccessKeyId,
-        request: &PlaintextSecretKey,
-    ) -> Result<(), CallError> {
-        self.call(Method::PUT, &format!("/admin/v1/accounts/{account}/keys/{key}"), Some(request)).await
-    }
-
-    /// Deletes an access key.
-    ///
-    /// # Errors
-    /// Fails if the cell does not respond.
-    pub async fn delete_key(&self, account: AccountId, key: &AccessKeyId) -> Result<(), CallError> {
-        self.call(Method::DELETE, &format!("/admin/v1/accounts/{account}/keys/{key}"), None::<&()>).await
     }
 
     /// Waits until the node is ready.
@@ -192,14 +96,24 @@ impl AdminClient {
         Ok(line.and_then(|line| line.rsplit(' ').next()).unwrap_or("0").parse()?)
     }
 
-    async fn call<Q: Serialize, A: DeserializeOwned>(
+    /// Like [`Self::call`], for a call without a request body.
+    pub async fn get<Resp: DeserializeOwned>(&self, endpoint: Endpoint<(), Resp>) -> Result<Resp, CallError> {
+        self.call(endpoint, &()).await
+    }
+
+    /// Makes one of the calls in [`bulkhead_model::api::cell`].
+    ///
+    /// # Errors
+    /// Fails if the node rejects the call or does not respond.
+    pub async fn call<Req: Serialize + 'static, Resp: DeserializeOwned>(
         &self,
-        method: Method,
-        path: &str,
-        request_body: Option<&Q>,
-    ) -> Result<A, CallError> {
+        endpoint: impl Into<ResolvedEndpoint<Req, Resp>>,
+        request: &Req,
+    ) -> Result<Resp, CallError> {
+        let ResolvedEndpoint { method, path, .. } = endpoint.into();
+        let request_body = has_body::<Req>().then_some(request);
         let no_response = |error: &dyn std::fmt::Display| CallError::NoResponse(format!("{}: {error}", self.address));
-        let result = timeout(ADMIN_TIMEOUT, self.send_request(method, path, request_body)).await;
+        let result = timeout(ADMIN_TIMEOUT, self.send_request(method, &path, request_body)).await;
         let (status, body) =
             result.map_err(|_| no_response(&"took too long"))?.map_err(|error| no_response(&format!("{error:#}")))?;
         if !(200..300).contains(&status) {

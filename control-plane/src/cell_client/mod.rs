@@ -20,20 +20,18 @@ use crate::{
     provision::tokens::{CellTokens, TokenError},
 };
 use bulkhead_api::{CellLoad, CellNode, CellNodeJobs, CellNodeLoad, NodeQuarantine};
-use bulkhead_model::api::{
-    cell::{
-        ACCOUNT_USAGE, NODE_JOBS, NODE_LOAD, NODE_STATUS, NODE_STORAGE, QUARANTINED_REQUESTS, REPLICA_STATUS,
-        SEARCH_JOURNAL, STORED_ACCOUNTS, STORED_BUCKETS, UNCHECKED_ACCOUNTS, UncheckedAccount,
-    },
-    endpoint::ENDPOINT_STATUS,
-    typed_endpoint::{Endpoint, ResolvedEndpoint},
-};
 use bulkhead_model::{
     AccountId, CellId, FleetId, NodeId, Timestamp,
     api::{
         audit::{AuditQuery, AuditQueryResult},
-        cell::{IndexFormatAndDigests, NodeStatus, StoredAccount, StoredBucket},
+        cell::{
+            ACCOUNT_USAGE, IndexFormatAndDigests, NODE_JOBS, NODE_LOAD, NODE_STATUS, NODE_STORAGE, NodeStatus,
+            QUARANTINED_REQUESTS, REPLICA_STATUS, SEARCH_JOURNAL, STORED_ACCOUNTS, STORED_BUCKETS, StoredAccount,
+            StoredBucket, UNCHECKED_ACCOUNTS, UncheckedAccount,
+        },
+        endpoint::ENDPOINT_STATUS,
         error::OTHER_FLEET_CODE,
+        typed_endpoint::{Endpoint, ResolvedEndpoint},
     },
 };
 use bulkhead_service::{

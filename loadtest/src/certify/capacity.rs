@@ -6,7 +6,7 @@ use crate::{
     load::VerifyReport,
 };
 use bulkhead_api::certificate::Threshold;
-use bulkhead_model::api::faults::SimulatedUsage;
+use bulkhead_model::api::{cell::SET_SIMULATED_USAGE, faults::SimulatedUsage};
 use std::time::Duration;
 
 /// The capacity that is left free in the cell while its limits are tested. Simulated usage, which the cell counts
@@ -50,10 +50,12 @@ pub async fn test_full_cell(run: &mut CertificationRun<'_>, trace: &mut PhaseTra
             SimulatedUsage { bytes: capacity.bytes.saturating_sub(usage.bytes + FREE_BYTES), objects: 0 }
         };
 
-        run.tested_cell.call_any_node(async |admin| admin.set_simulated_usage(simulated_usage).await).await?;
+        run.tested_cell.call_any_node(async |admin| admin.call(SET_SIMULATED_USAGE, &simulated_usage).await).await?;
         run.record_event(trace, format!("{limit_name} limited to room for {objects_that_fit} more objects"));
         let fill_result = write_past_limit(&account, limit_name, objects_that_fit).await;
-        run.tested_cell.call_any_node(async |admin| admin.set_simulated_usage(SimulatedUsage::default()).await).await?;
+        run.tested_cell
+            .call_any_node(async |admin| admin.call(SET_SIMULATED_USAGE, &SimulatedUsage::default()).await)
+            .await?;
         run.record_event(trace, "limit lifted");
 
         let fill_result = fill_result?;

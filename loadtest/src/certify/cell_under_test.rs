@@ -19,7 +19,11 @@ use anyhow::Context as _;
 use bulkhead_model::{
     AccessKeyId, AccountId, AccountLimits, Az, Blueprint, CellId, EffectiveLimits, NodeId,
     api::{
-        cell::{AccountDocument, AccountVersions, NodeStatus, NodeStorage, PlaintextSecretKey},
+        cell::{
+            ALLOW_FAULTS, AccountDocument, AccountVersions, DELETE_ACCOUNT, DELETE_KEY, DISALLOW_FAULTS, FAULT_STATUS,
+            LEFTOVER_BUCKETS, NODE_STORAGE, NodeStatus, NodeStorage, PUT_ACCOUNT, PUT_KEY, PlaintextSecretKey,
+            SET_SIMULATED_USAGE,
+        },
         control_plane::AccountState,
         faults::{Fault, FaultPermit, FaultPermitPurpose, LeftoverBucket, SimulatedUsage},
     },
@@ -198,7 +202,7 @@ impl CellUnderTest {
             seconds: duration.as_secs() + FAULT_PERMIT_SLACK_SECONDS,
         };
         for node in &self.nodes {
-            let result = node.admin_client.allow_faults(&permit).await;
+            let result = node.admin_client.call(ALLOW_FAULTS, &permit).await;
             result.with_context(|| format!("node {} must not be certified", node.id))?;
         }
 
@@ -218,8 +222,8 @@ impl CellUnderTest {
     /// Removes the faults, simulated usage and accounts that an earlier run has left.
     async fn remove_leftovers(&self) -> anyhow::Result<()> {
         self.clear_faults().await;
-        self.call_any_node(async |admin| admin.set_simulated_usage(SimulatedUsage::default()).await).await?;
-        let leftovers = self.call_any_node(async |admin| admin.leftover_buckets().await).await?;
+        self.call_any_node(async |admin| admin.call(SET_SIMULATED_USAGE, &SimulatedUsage::default()).await).await?;
+        let leftovers = self.call_any_node(async |admin| admin.get(LEFTOVER_BUCKETS).await).await?;
         if leftovers.is_empty() {
             return Ok(());
         }
@@ -270,7 +274,7 @@ impl CellUnderTest {
         let access_key_id: AccessKeyId = credentials.access_key_id.parse().context("twenty characters")?;
         self.set_limits(id, EffectiveLimits::unlimited().into()).await?;
         let secret_key = PlaintextSecretKey { secret_access_key: credentials.secret_access_key.clone() };
-        self.call_any_node(async |admin| admin.put_key(id, &access_key_id, &secret_key).await)
+        self.call_any_node(async |admin| admin.call(PUT_KEY.with_ids(&id, &access_key_id), &secret_key).await)
             .await
             .context("giving an account its key")?;
 
@@ -290,7 +294,7 @@ impl CellUnderTest {
             }
 
             let document = test_account_document(id);
-            match self.call_any_node(async |admin| admin.put_account(id, &document).await).await {
+            match self.call_any_node(async |admin| admin.call(PUT_ACCOUNT.with_ids(&id), &document).await).await {
                 Ok(()) => return Ok(id),
                 Err(error) => last_error = Some(error),
             }
@@ -307,7 +311,7 @@ impl CellUnderTest {
         let version = AccountVersions { limits: clock::unix_millis(), settings: 0 };
         let document =
             AccountDocument { version, state: AccountState::Active, limits, ..test_account_document(account) };
-        self.call_any_node(async |admin| admin.put_account(account, &document).await).await
+        self.call_any_node(async |admin| admin.call(PUT_ACCOUNT.with_ids(&account), &document).await).await
     }
 
     /// Retries a call on one node after another until it succeeds, for at most [`AVAILABILITY_TIMEOUT`].
@@ -356,7 +360,7 @@ impl CellUnderTest {
     pub async fn storage_reports(&self) -> anyhow::Result<Vec<NodeStorage>> {
         let mut reports = Vec::new();
         for node in &self.nodes {
-            reports.push(node.admin_client.storage_report().await?);
+            reports.push(node.admin_client.get(NODE_STORAGE).await?);
         }
         Ok(reports)
     }
@@ -383,7 +387,7 @@ impl CellUnderTest {
         let context = || format!("node {}: {fault:?}", node.id);
         match (&self.local_cluster, &node.process_name, fault) {
             (Some(local_cluster), Some(name), Fault::Kill) => {
-                let fault_status = node.admin_client.fault_status().await.with_context(context)?;
+                let fault_status = node.admin_client.get(FAULT_STATUS).await.with_context(context)?;
                 anyhow::ensure!(fault_status.purpose.is_some(), "node {} is not marked: refusing to kill it", node.id);
                 local_cluster.kill(&[name]).await.with_context(context)
             }
@@ -433,7 +437,7 @@ impl CellUnderTest {
         self.remove_test_accounts().await?;
         for node in &self.nodes {
             node.admin_client
-                .disallow_faults()
+                .call(DISALLOW_FAULTS, &())
                 .await
                 .with_context(|| format!("ending the mark of node {}", node.id))?;
         }
@@ -455,9 +459,11 @@ impl CellUnderTest {
         let test_accounts: Vec<TestAccount> = self.created_accounts.lock().clone();
         for test_account in &test_accounts {
             remove_bucket(test_account).await.with_context(|| format!("removing bucket {}", test_account.bucket))?;
-            self.call_any_node(async |admin| admin.delete_key(test_account.id, &test_account.access_key_id).await)
-                .await?;
-            self.call_any_node(async |admin| admin.delete_account(test_account.id).await).await?;
+            self.call_any_node(async |admin| {
+                admin.call(DELETE_KEY.with_ids(&test_account.id, &test_account.access_key_id), &()).await
+            })
+            .await?;
+            self.call_any_node(async |admin| admin.call(DELETE_ACCOUNT.with_ids(&test_account.id), &()).await).await?;
         }
         self.created_accounts.lock().clear();
         Ok(())

@@ -12,7 +12,7 @@ use anyhow::Context as _;
 use bulkhead_api::certificate::{Criterion, Threshold};
 use bulkhead_model::{
     api::{
-        cell::{NodeDisk, NodeDiskState},
+        cell::{NODE_STORAGE, NodeDisk, NodeDiskState},
         faults::Fault,
     },
     certification::CertificationProfile,
@@ -48,7 +48,7 @@ async fn fail_disk_and_verify_repair(run: &mut CertificationRun<'_>, trace: &mut
 
     // Let repairs from earlier phases finish first, so that they do not count towards the measured rate.
     tested_cell.wait_until_healthy().await?;
-    let disks_before = node.admin_client.storage_report().await?.disks;
+    let disks_before = node.admin_client.get(NODE_STORAGE).await?.disks;
 
     // A node reads its own copy of a chunk if it has one, so reading through this node checks the repaired chunks.
     let test_account = tested_cell.create_account("disk-loss").await?;
@@ -59,7 +59,7 @@ async fn fail_disk_and_verify_repair(run: &mut CertificationRun<'_>, trace: &mut
     let test_data_engine =
         LoadEngine::prepare(workloads::for_disk_loss_test(&tested_cell.blueprint, run.profile), vec![account], 7)
             .await?;
-    let disks_after = node.admin_client.storage_report().await?.disks;
+    let disks_after = node.admin_client.get(NODE_STORAGE).await?.disks;
     let (disk, new_chunks) = choose_disk(&disks_before, &disks_after).context("the node reports no disks")?;
     if lacks_spare_disk(tested_cell).await? {
         trace.notes.push("the loss of a disk was not tested: the nodes have no spare disk for its shards".into());
@@ -81,7 +81,7 @@ async fn fail_disk_and_verify_repair(run: &mut CertificationRun<'_>, trace: &mut
     record_repair_results(run, trace, &repair, new_chunks)?;
 
     let verification = test_data_engine.verify().await?;
-    let storage = node.admin_client.storage_report().await?;
+    let storage = node.admin_client.get(NODE_STORAGE).await?;
     trace.add_stat_and_criterion("keys_wrong", verification.wrong, Threshold::AtMost(0));
     trace.add_stat_and_criterion("keys_unreadable", verification.unreadable, Threshold::AtMost(0));
 

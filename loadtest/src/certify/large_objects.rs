@@ -10,7 +10,10 @@ use crate::{
     workload::ObjectContent,
 };
 use anyhow::Context as _;
-use bulkhead_model::{api::cell::ErasureCodingStats, text};
+use bulkhead_model::{
+    api::cell::{ErasureCodingStats, NODE_STORAGE},
+    text,
+};
 use futures::future::try_join_all;
 use http::Method;
 use std::{
@@ -195,7 +198,7 @@ impl CellUnderTest {
         self.leader()
             .await?
             .admin_client
-            .storage_report()
+            .get(NODE_STORAGE)
             .await?
             .erasure_coding
             .context("the cell does not report erasure coding")

@@ -17,7 +17,10 @@ use bulkhead_loadtest::{
 };
 use bulkhead_model::{
     CellId, NodeId,
-    api::faults::{Fault, FaultPermit, FaultPermitPurpose},
+    api::{
+        cell::ALLOW_FAULTS,
+        faults::{Fault, FaultPermit, FaultPermitPurpose},
+    },
 };
 use clap::{Args, ValueEnum};
 use std::{collections::BTreeSet, convert::Infallible, fs, path::Path, sync::Arc, time::Duration};
@@ -298,7 +301,7 @@ impl RunbookTester<'_> {
     async fn inject_node_fault(&self, fault: &Fault) -> anyhow::Result<()> {
         let cell = CellUnderTest::connect_local(&self.service.cluster, &self.cell).await?;
         let admin: &AdminClient = &cell.nodes.last().context("a cell has nodes")?.admin_client;
-        admin.allow_faults(&FaultPermit { purpose: FaultPermitPurpose::Test, seconds: 600 }).await?;
+        admin.call(ALLOW_FAULTS, &FaultPermit { purpose: FaultPermitPurpose::Test, seconds: 600 }).await?;
         Ok(admin.inject_fault(fault).await?)
     }
 }

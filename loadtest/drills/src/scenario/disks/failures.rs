@@ -12,7 +12,7 @@ use bulkhead_loadtest::load::{
     AccountGroup, ArrivalPattern, ByteSize, KeyPopularity, LatencyQuantiles, LoadEngine, LoadPhase, LoadReport,
     RequestKind, SizeDistribution, WeightedOperation, Workload,
 };
-use bulkhead_model::api::faults::Fault;
+use bulkhead_model::api::{cell::NODE_STORAGE, faults::Fault};
 use std::time::Duration;
 
 const TENANT_GROUP_NAME: &str = "tenants";
@@ -33,7 +33,7 @@ pub(super) async fn measure(
     let engine = LoadEngine::prepare(workload(cell, bytes_per_disk)?, vec![account], 1).await?;
     let run_load = async |scale| engine.run(&[LoadPhase::new("load", window_duration, scale)], |_| ()).await;
     let node = tested_cell.nodes.last().context("a cell has nodes")?;
-    let disks = node.admin_client.storage_report().await?.disks;
+    let disks = node.admin_client.get(NODE_STORAGE).await?.disks;
     let disk = disks.iter().find(|disk| !disk.has_index).context("the node has only the index's disk")?;
 
     cell.reset_faults_and_throttle().await?;

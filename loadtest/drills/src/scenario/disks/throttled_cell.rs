@@ -7,7 +7,12 @@ use bulkhead_loadtest::{
     fleet::binaries_dir,
     report::format_size,
 };
-use bulkhead_model::{Blueprint, api::faults::Fault, blueprint::hardware::Disks, certification::Slo};
+use bulkhead_model::{
+    Blueprint,
+    api::{cell::FAULT_STATUS, faults::Fault},
+    blueprint::hardware::Disks,
+    certification::Slo,
+};
 use std::time::Duration;
 
 pub(super) const DISK_BYTES_PER_SECOND: u64 = 2 << 20;
@@ -61,7 +66,7 @@ impl ThrottledCell {
         let throttle_fault = Fault::ThrottleDisks { bytes_per_second: DISK_BYTES_PER_SECOND, seek_ms: SEEK_MS };
         for node in &self.tested_cell.nodes {
             self.tested_cell.inject_fault(node, &throttle_fault).await?;
-            let disk_count = node.admin_client.fault_status().await?.disks_with_injected_faults.len();
+            let disk_count = node.admin_client.get(FAULT_STATUS).await?.disks_with_injected_faults.len();
             anyhow::ensure!(
                 disk_count == self.disks_per_node as usize,
                 "node {} has {disk_count} disks, not {}",
@@ -81,7 +86,7 @@ pub(super) async fn measure_total_disk_utilisation<T>(
     work: impl Future<Output = T>,
 ) -> anyhow::Result<(T, f64)> {
     let busy_ms = async || {
-        let disks = node.admin_client.fault_status().await?.disks_with_injected_faults;
+        let disks = node.admin_client.get(FAULT_STATUS).await?.disks_with_injected_faults;
         anyhow::Ok(disks.iter().map(|disk| disk.busy_ms).sum::<u64>())
     };
 
