@@ -1,11 +1,8 @@
 //! What a rollout from release 0.1.0 needs from the control plane. Release 0.3.0 deletes this module.
 
-use crate::{
-    directory::{
-        Directory,
-        reason::{Reason, ReasonKind},
-    },
-    machine::legacy,
+use crate::directory::{
+    Directory, legacy,
+    reason::{Reason, ReasonKind},
 };
 use bulkhead_model::upgrade_floor::Gate;
 
@@ -20,6 +17,6 @@ const TYPED_REASONS: Gate = Gate::directory_format(14);
 
 /// Leaves out the kind while the directory can store only the text, which must then have the wording of release 0.1.0.
 pub fn storable_reason(directory: &Directory, reason: Reason) -> Reason {
-    debug_assert!([ReasonKind::Other, legacy::reasons::kind_of(&reason.text)].contains(&reason.kind()), "{reason:?}");
+    debug_assert!([ReasonKind::Other, legacy::reason_kind(&reason.text)].contains(&reason.kind()), "{reason:?}");
     if TYPED_REASONS.is_open_at(directory.raft_replica().format_version()) { reason } else { reason.text.into() }
 }

@@ -6,6 +6,7 @@ use bulkhead_model::api::declarations::ItemUpdates;
 use serde::{Deserialize, Serialize};
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
 pub enum DeclarationCommand {
     UpdateDeclaredItems { id: DeclarationId, updates: ItemUpdates, has_more: bool },
     SetDeclarationProblem { id: DeclarationId, problem: Option<ProblemRecord> },

@@ -1,8 +1,7 @@
 //! The stored records of declarations, and their keys in [`META`](crate::directory::keys::META).
 
-use crate::directory::format::V14;
+use crate::directory::format::{V14, tagged_record};
 use bulkhead_model::AccountId;
-use bulkhead_raft_store::records;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
@@ -15,6 +14,7 @@ pub const ALL_RECORDED: &str = "";
 
 /// Identifies what one declaration says about one account, or about the fleet.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
 pub struct DeclarationId {
     pub account: Option<AccountId>,
     pub name: String,
@@ -31,6 +31,7 @@ pub fn scope_prefix(prefix: &str, account: Option<AccountId>) -> String {
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
 pub struct ItemsRecord {
     pub is_complete: bool,
     pub items: BTreeMap<String, String>,
@@ -38,10 +39,12 @@ pub struct ItemsRecord {
 
 /// Exists while the fleet differs from a declaration, or while the declaration cannot be applied.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
 pub struct ProblemRecord {
     pub subject: String,
     pub description: String,
     pub remedy: String,
 }
 
-records! { V14; ItemsRecord => "items of a declaration", ProblemRecord => "problem of a declaration"; }
+tagged_record!(ItemsRecord => "items of a declaration", V14);
+tagged_record!(ProblemRecord => "problem of a declaration", V14);

@@ -12,6 +12,7 @@ pub mod command;
 pub mod format;
 pub mod handle;
 pub mod keys;
+pub mod legacy;
 pub mod read;
 pub mod reason;
 pub mod record;

@@ -1,10 +1,12 @@
 //! A stored message for the operator, together with the kind on which decisions are based.
 
-use super::format::{V1, V14};
-use crate::machine::legacy;
+use super::{
+    format::{V1, V14},
+    legacy,
+};
 use serde::{Deserialize, Serialize};
 
-/// In a record or command that is not tagged, a field of this type needs `#[serde(with = "legacy::reasons")]`.
+/// In a record or command that is not tagged, a field of this type needs `#[serde(with = "legacy::optional_reason")]`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Reason {
@@ -31,7 +33,7 @@ impl Reason {
     }
 
     pub fn kind(&self) -> ReasonKind {
-        self.stored_kind.unwrap_or_else(|| legacy::reasons::kind_of(&self.text))
+        self.stored_kind.unwrap_or_else(|| legacy::reason_kind(&self.text))
     }
 
     /// The oldest version of the directory's format that can express `reason`.

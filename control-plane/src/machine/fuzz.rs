@@ -3,6 +3,7 @@
 use crate::{
     accounts::{command::CustomKeyCommand, record::SoftDeletion},
     acme::{command::AcmeCommand, record::AcmeRecord},
+    declarations::{command::DeclarationCommand, record::ItemsRecord},
     directory::{
         command::{
             CommandEnvelope, CommandOutcome, DisasterRecoveryCommand,
@@ -39,7 +40,10 @@ use crate::{
     rotation::command::UpdateSecrets,
     settings::record::SettingRecord,
     transfers::{
-        backups::{command::BackupCommand, record::BackupRecord},
+        backups::{
+            command::{BackupCommand, TargetJobCommand},
+            record::BackupRecord,
+        },
         moves::command::MoveCommand,
         standbys::{command::StandbyCommand, record::UnsentChangePage},
     },
@@ -63,6 +67,7 @@ pub fn directory_records(input: &[u8]) {
         KeyClaim, CommandEnvelope<CustomKeyCommand>,
         EnrolledKey, CommandEnvelope<EnrolledKeyCommand>,
         Rotation, SecretHistory, CommandEnvelope<UpdateSecrets>,
+        ItemsRecord, CommandEnvelope<DeclarationCommand>, CommandEnvelope<TargetJobCommand>,
     }
 }
 

@@ -5,7 +5,7 @@
 pub mod fuzz;
 #[cfg(test)]
 mod golden;
-pub mod legacy;
+mod legacy;
 
 #[cfg(test)]
 pub(crate) mod tests;
@@ -43,7 +43,7 @@ use crate::{
         format, keys,
     },
     host_config, hosts, monitoring,
-    placement::apply::place_account,
+    placement::apply::{PlacementRules, place_account},
     recovery::{
         self,
         apply::{configuration, hold, write_off},
@@ -52,7 +52,10 @@ use crate::{
     rollouts::{self, command::RolloutCommand},
     rotation::{self, command::UpdateSecrets},
     transfers::{
-        backups::{self, command::BackupCommand},
+        backups::{
+            self,
+            command::{BackupCommand, TargetJobCommand},
+        },
         moves::{self, command::MoveCommand},
         standbys::{self, command::StandbyCommand},
     },
@@ -119,6 +122,9 @@ impl StateMachine for DirectoryMachine {
             }
             StandbyCommand::TAG => decode_and_apply(format_version, view, command, standbys::apply::run),
             BackupCommand::TAG => decode_and_apply(format_version, view, command, backups::apply::run),
+            TargetJobCommand::TAG => {
+                decode_and_apply(format_version, view, command, backups::apply::apply_target_job_command)
+            }
             DisasterRecoveryCommand::TAG => {
                 decode_and_apply(format_version, view, command, apply_disaster_recovery_command)
             }
@@ -173,7 +179,6 @@ fn apply_disaster_recovery_command(changes: &mut ChangeSet<'_>, command: Disaste
 
 fn apply_command(changes: &mut ChangeSet<'_>, command: Command) -> ApplyResult {
     match command {
-        Command::CreateAccount(create) => accounts::apply::create(changes, create),
         Command::ActivateAccount { account, key } => accounts::apply::activate(changes, account, key),
         Command::BeginDeleteAccount { account } => accounts::apply::start_delete(changes, account),
         Command::RemoveAccountRecord { account } => accounts::apply::finish_delete(changes, account),
@@ -181,11 +186,7 @@ fn apply_command(changes: &mut ChangeSet<'_>, command: Command) -> ApplyResult {
         Command::ActivateKey { key } => apply::keys::activate(changes, key),
         Command::BeginDeleteKey { account, key } => apply::keys::start_delete(changes, account, key),
         Command::RemoveKeyRecord { key } => apply::keys::finish_delete(changes, key),
-        Command::StampCell { cell, blueprint, blueprint_hash, capacity } => {
-            cells::apply::stamp(changes, cell, blueprint, blueprint_hash, capacity)
-        }
         Command::SetCellNodes { cell, nodes } => cells::apply::record_planned_nodes(changes, cell, nodes),
-        Command::SetCellState { cell, to } => cells::apply::change_state(changes, cell, to),
         Command::ClaimBucket { bucket, account } => buckets::apply::claim(changes, bucket, account),
         Command::CommitBucket { bucket, claim } => buckets::apply::commit(changes, bucket, claim),
         Command::ReleaseBucket { bucket, claim } => buckets::apply::release(changes, bucket, claim),
@@ -194,7 +195,6 @@ fn apply_command(changes: &mut ChangeSet<'_>, command: Command) -> ApplyResult {
         Command::AdvanceReplacement { cell, node, to } => replacements::advance(changes, cell, node, to),
         Command::FinishReplacement { cell, node } => replacements::finish(changes, cell, node),
         Command::RestartReplacement { cell, node } => replacements::restart(changes, cell, node),
-        Command::SetLimits { account, limits } => limits::set_limits_and_reserve(changes, account, limits),
         Command::ConfirmLimitsApplied { account, version } => limits::confirm_applied(changes, account, version),
         Command::RequestCell { cell, blueprint, blueprint_hash, region, capacity } => {
             lifecycle::request_cell(changes, cell, blueprint, blueprint_hash, region, capacity)
@@ -211,12 +211,8 @@ fn apply_command(changes: &mut ChangeSet<'_>, command: Command) -> ApplyResult {
         }
         Command::DismantleCell { cell, delete_record } => lifecycle::start_removal(changes, cell, delete_record),
         Command::RemoveCellRecord { cell } => lifecycle::delete_cell_record(changes, cell),
-        Command::PlaceAccount(request) => place_account(changes, request, &[], None),
-        Command::PlaceAccountWithDefaultQuotas { placement, default_quotas } => {
-            place_account(changes, placement, &default_quotas, None)
-        }
         Command::PlaceAccountWithReservation { placement, default_quotas, reserved } => {
-            place_account(changes, placement, &default_quotas, Some(reserved))
+            place_account(changes, placement, &default_quotas, reserved, PlacementRules::Current)
         }
         Command::SetLimitsWithoutReserving { account, limits } => {
             reservations::set_limits_without_reserving(changes, account, limits)
@@ -227,13 +223,11 @@ fn apply_command(changes: &mut ChangeSet<'_>, command: Command) -> ApplyResult {
         Command::SetReservation { account, reserved, other_accounts_usage } => {
             reservations::set_reservation(changes, account, reserved, other_accounts_usage)
         }
-        Command::SetQuota { account, quota } => settings::set_quota_and_reserve(changes, account, quota),
         Command::SetAccountState { account, to } => settings::change_account_state(changes, account, to),
         Command::SetKeyDisabled { account, key, disabled } => {
             settings::set_key_disabled(changes, account, key, disabled)
         }
         Command::ConfirmSettingsApplied { account, version } => settings::confirm_applied(changes, account, version),
-        Command::BeginOperation { kind, target } => operations::start(changes, kind, target),
         Command::RecordOperationProgress { operation, step, state } => {
             operations::record_step(changes, operation, step, state)
         }
@@ -264,8 +258,22 @@ fn apply_command(changes: &mut ChangeSet<'_>, command: Command) -> ApplyResult {
         Command::UndeleteAccount { account } => deletions::undelete(changes, account),
         Command::PurgeDeletedAccount { account } => deletions::start_purge_if_due(changes, account),
         Command::WriteOffCell { cell, progress_message: note } => write_off::mark_cell_lost(changes, cell, &note),
-        Command::WriteOffAccounts { cell, accounts } => write_off::remove_accounts(changes, cell, accounts),
         Command::WriteOffBuckets { cell, buckets } => write_off::release_buckets(changes, cell, buckets),
+
+        // Only old logs contain the following commands.
+        Command::CreateAccount(create) => legacy::create_account(changes, create),
+        Command::PlaceAccount(placement) => legacy::place_account(changes, placement, &[]),
+        Command::PlaceAccountWithDefaultQuotas { placement, default_quotas } => {
+            legacy::place_account(changes, placement, &default_quotas)
+        }
+        Command::SetLimits { account, limits } => legacy::set_limits_and_reserve(changes, account, limits),
+        Command::SetQuota { account, quota } => legacy::set_quota_and_reserve(changes, account, quota),
+        Command::StampCell { cell, blueprint, blueprint_hash, capacity } => {
+            legacy::stamp_cell(changes, cell, blueprint, blueprint_hash, capacity)
+        }
+        Command::SetCellState { cell, to } => legacy::set_cell_state(changes, cell, to),
+        Command::BeginOperation { kind, target } => legacy::begin_operation(changes, kind, target),
+        Command::WriteOffAccounts { cell, accounts } => write_off::remove_accounts(changes, cell, accounts),
     }
 }
 

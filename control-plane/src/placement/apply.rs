@@ -7,7 +7,7 @@ use crate::directory::{
     command::{CandidateCell, CommandResult, PlaceAccount, Rejection},
     keys::PendingItem,
     read,
-    record::{self, AccessKeyRecord, Account, Cell, KeyState},
+    record::{AccessKeyRecord, Account, Cell, KeyState},
     rules::{account, load},
 };
 use bulkhead_api::{PlacementCandidate, PlacementDecision};
@@ -17,26 +17,30 @@ use bulkhead_model::{
 };
 use bulkhead_raft_store::StoreError;
 
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum PlacementRules {
+    /// The proposer has checked the allowed regions, because only it knows the region of cells that record none.
+    Current,
+    /// The replicas check the regions, and the cell is not told of the reservation.
+    BeforeFormat7,
+}
+
 /// Creates the record of a new account in the candidate cell with the most free capacity, and records why that cell was
 /// chosen. This reserves the account's id, email address, access key id and capacity.
 ///
 /// `default_quotas` has one quota for each candidate cell, which supplies the values that the account's own quota
-/// leaves unset. `reserved` is the capacity to reserve. It is `None` in commands from before directory format 7, which
-/// reserve capacity equal to the account's limits and quota.
+/// leaves unset. `reserved` is the capacity to reserve.
 pub fn place_account(
     changes: &mut ChangeSet<'_>,
     command: PlaceAccount,
     default_quotas: &[Quota],
-    reserved: Option<ResourceAmounts>,
+    reserved: ResourceAmounts,
+    rules: PlacementRules,
 ) -> ApplyResult {
     let normalized_email = account::normalize_email(&command.email);
     check_identifiers_unused(changes, &normalized_email, command.account, &command.key)?;
-    // Check the allowed regions only for old commands, which lack `reserved`. For newer commands, the proposing node
-    // has already checked them, because only that node knows the default region, which applies to old cell records
-    // without a region.
-    let regions: &[String] = if reserved.is_some() { &[] } else { &command.regions };
-    let has_reservation = reserved.is_some_and(|reserved| reserved != ResourceAmounts::default());
-    let reserved = reserved.unwrap_or_else(|| record::legacy_reservation(&command.limits, &command.quota));
+    let regions: &[String] = if rules == PlacementRules::BeforeFormat7 { &command.regions } else { &[] };
+    let has_reservation = rules == PlacementRules::Current && reserved != ResourceAmounts::default();
     let requested = ResourceAmounts { accounts: 1, ..reserved };
     let mut evaluations = Vec::new();
     for candidate in &command.candidates {

@@ -1,34 +1,12 @@
-//! Applies the commands that change an account's request limits. The limits are recorded in the directory first, and
-//! the account controller then sends them to the account's cell.
+//! Applies the confirmation that an account's cell has received its request limits.
 
-use crate::{
-    directory::{
-        change_set::{ApplyResult, ChangeSet},
-        command::CommandResult,
-        keys::PendingItem,
-        read,
-    },
-    placement,
+use crate::directory::{
+    change_set::{ApplyResult, ChangeSet},
+    command::CommandResult,
+    keys::PendingItem,
+    read,
 };
-use bulkhead_model::{AccountId, AccountLimits};
-
-/// Replaces an account's limits and marks them as pending, so that the controller sends them to the cell. Setting the
-/// same limits again changes nothing.
-///
-/// This is the command for directory formats before 7, in which a limit also reserves that request rate in the cell.
-pub fn set_limits_and_reserve(changes: &mut ChangeSet<'_>, id: AccountId, limits: AccountLimits) -> ApplyResult {
-    let mut record = changes.require_active_account(id)?;
-    if record.limits != limits {
-        let reservation = record.legacy_reservation_after_change(&limits, &record.quota);
-        record.limits = limits;
-        record.limits_version += 1;
-        placement::apply::set_reservation(changes, &mut record, reservation)?;
-        changes.put_account(id, &record)?;
-        changes.mark_pending(&PendingItem::Limits(id));
-    }
-
-    Ok(CommandResult::Ok)
-}
+use bulkhead_model::AccountId;
 
 /// Records the version of the limits that the cell has applied. Older versions are ignored. If the limits have changed
 /// since, they stay marked as pending.

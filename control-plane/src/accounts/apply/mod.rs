@@ -1,5 +1,5 @@
-//! Applies account commands. An account is placed in a cell, activated once the cell has stored it, and removed once
-//! the cell has deleted it.
+//! Applies account commands. An account that was placed in a cell is activated once the cell has stored it, and removed
+//! once the cell has deleted it.
 
 pub mod custom_keys;
 pub mod deletions;
@@ -18,71 +18,23 @@ use crate::{
     directory::{
         apply::backup_expiry,
         change_set::{ApplyResult, ChangeSet},
-        command::{CommandResult, CreateAccount, Rejection},
+        command::{CommandResult, Rejection},
         keys::PendingItem,
         read,
         record::{AccessKeyRecord, Account, Cell, KeyState},
         rules::account,
     },
     limits::ACCESS_KEYS_PER_ACCOUNT_MAX,
-    placement::{self, apply::check_identifiers_unused},
 };
 use bulkhead_api::OperationState;
 use bulkhead_model::{
-    AccessKeyId, AccountId, CellId,
+    AccessKeyId, AccountId,
     api::control_plane::AccountState,
     routing::{AccountRoute, RoutingChange},
 };
 use bulkhead_raft_store::StoreError;
 
 const _: () = assert!(ACCESS_KEYS_PER_ACCOUNT_MAX >= 1);
-
-/// Reserves the account's id, email address and first key, and places the account in the candidate cell with the most
-/// free capacity.
-pub fn create(changes: &mut ChangeSet<'_>, create: CreateAccount) -> ApplyResult {
-    let normalized_email = account::normalize_email(&create.email);
-    check_identifiers_unused(changes, &normalized_email, create.account, &create.key)?;
-    let (cell, mut cell_record) =
-        least_loaded_candidate(changes, &create.candidates)?.ok_or(Rejection::NoCellHasCapacity)?;
-    cell_record.account_count += 1;
-    changes.put_cell_without_audit(&cell, &cell_record);
-    changes.put_email(&normalized_email, create.account);
-    changes.put_access_key(
-        &create.key,
-        &AccessKeyRecord {
-            account: create.account,
-            state: KeyState::Creating,
-            created_at: changes.command_time(),
-            disabled: false,
-        },
-    )?;
-
-    let record = Account {
-        keys: vec![create.key],
-        limits: create.limits,
-        limits_version: u64::from(!create.limits.is_default()),
-        ..Account::new(create.display_name, create.email, cell.clone(), changes.command_time())
-    };
-
-    changes.put_account(create.account, &record)?;
-    changes.mark_pending(&PendingItem::Account(create.account));
-    changes.meta.account_count += 1;
-    Ok(CommandResult::AccountPlaced { cell, epoch: record.epoch })
-}
-
-fn least_loaded_candidate(
-    changes: &ChangeSet<'_>,
-    candidates: &[CellId],
-) -> Result<Option<(CellId, Cell)>, StoreError> {
-    let mut eligible_cells = Vec::new();
-    for id in candidates {
-        if let Some(cell) = read::cell(changes.view, id)?.filter(Cell::accepts_account_in_format_1) {
-            eligible_cells.push((id.clone(), cell));
-        }
-    }
-    let loads: Vec<_> = eligible_cells.iter().map(|(_, cell)| cell.account_load_in_format_1()).collect();
-    Ok(placement::rules::choose_by_account_count(&loads).map(|position| eligible_cells.swap_remove(position)))
-}
 
 /// Activates an account and its first key, and publishes both to routers. Idempotent.
 pub fn activate(changes: &mut ChangeSet<'_>, id: AccountId, key: AccessKeyId) -> ApplyResult {

@@ -2,40 +2,17 @@
 //! settings are recorded in the directory first, and the account controller then sends them to the account's cell.
 
 use super::restrictions;
-use crate::{
-    directory::{
-        change_set::{ApplyResult, ChangeSet},
-        command::{CommandResult, Rejection},
-        keys::PendingItem,
-        read,
-        record::{AccessKeyRecord, Account, KeyState},
-        rules::account,
-    },
-    placement,
+use crate::directory::{
+    change_set::{ApplyResult, ChangeSet},
+    command::{CommandResult, Rejection},
+    keys::PendingItem,
+    read,
+    record::{AccessKeyRecord, Account, KeyState},
+    rules::account,
 };
 use bulkhead_api::OperationKind;
-use bulkhead_model::{
-    AccessKeyId, AccountId,
-    api::control_plane::{AccountState, Quota},
-    restrictions::Restriction,
-};
+use bulkhead_model::{AccessKeyId, AccountId, api::control_plane::AccountState, restrictions::Restriction};
 use bulkhead_raft_store::StoreError;
-
-/// Replaces an account's quota. Existing data above the quota stays, and only growth is rejected.
-///
-/// This is the command for directory formats before 7, in which a quota also reserves that capacity in the cell.
-pub fn set_quota_and_reserve(changes: &mut ChangeSet<'_>, id: AccountId, quota: Quota) -> ApplyResult {
-    let mut record = changes.require_account(id)?;
-    check_modifiable(id, &record)?;
-    if record.quota != quota {
-        let reservation = record.legacy_reservation_after_change(&record.limits, &quota);
-        record.quota = quota;
-        placement::apply::set_reservation(changes, &mut record, reservation)?;
-        store_changed_settings(changes, id, &mut record)?;
-    }
-
-    Ok(CommandResult::Ok)
-}
 
 /// Suspends, resumes or starts to purge an account. Idempotent.
 pub fn change_account_state(changes: &mut ChangeSet<'_>, id: AccountId, to: AccountState) -> ApplyResult {
@@ -122,7 +99,7 @@ pub fn confirm_applied(changes: &mut ChangeSet<'_>, id: AccountId, version: u64)
 
 /// Stores an account's record with a new settings version, and marks the settings as pending, so that the controller
 /// sends them to the cell.
-pub(super) fn store_changed_settings(
+pub fn store_changed_settings(
     changes: &mut ChangeSet<'_>,
     id: AccountId,
     record: &mut Account,
@@ -134,7 +111,7 @@ pub(super) fn store_changed_settings(
 }
 
 /// Fails if the account's settings cannot be changed in its current state.
-pub(super) fn check_modifiable(id: AccountId, record: &Account) -> Result<(), Rejection> {
+pub fn check_modifiable(id: AccountId, record: &Account) -> Result<(), Rejection> {
     match record.state {
         AccountState::Active | AccountState::Suspended => Ok(()),
         state @ (AccountState::Creating | AccountState::Deleting | AccountState::Purging | AccountState::Deleted) => {

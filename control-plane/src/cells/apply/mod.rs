@@ -1,8 +1,4 @@
-//! Applies the cell commands of version 1 of the directory's format. A cell is recorded before it is provisioned, and
-//! published to routers when it becomes active.
-//!
-//! `stamp` and `change_state` apply stored commands of that version, so their behaviour must not change. The commands
-//! that version 2 added are applied by [`lifecycle`].
+//! Applies cell commands. A cell is recorded before it is provisioned, and published to routers when it becomes active.
 
 pub mod lifecycle;
 #[cfg(test)]
@@ -11,54 +7,15 @@ pub mod replacements;
 #[cfg(test)]
 mod replacements_tests;
 
-use crate::{
-    directory::{
-        change_set::{ApplyResult, ChangeSet},
-        command::{CommandResult, Rejection},
-        read,
-        record::Cell,
-        rules::cell,
-    },
-    limits::CELLS_MAX,
+use crate::directory::{
+    change_set::{ApplyResult, ChangeSet},
+    command::{CommandResult, Rejection},
+    read,
+    rules::cell,
 };
-use bulkhead_api::{CellNode, CellState, OperationState};
+use bulkhead_api::{CellNode, OperationState};
 use bulkhead_model::{CellId, routing::RoutingChange};
 use bulkhead_raft_store::StoreError;
-
-/// Records a cell to be stamped. If a failed cell has the same name and blueprint, stamping is retried with the same
-/// node addresses.
-pub fn stamp(
-    changes: &mut ChangeSet<'_>,
-    id: CellId,
-    blueprint: String,
-    blueprint_hash: String,
-    accounts_max: u64,
-) -> ApplyResult {
-    if let Some(mut cell) = read::cell(changes.view, &id)? {
-        if cell.blueprint_hash != blueprint_hash {
-            let blueprint = cell.blueprint;
-            let blueprint_hash = cell.blueprint_hash;
-            return Err(Rejection::CellExists { cell: id, blueprint, blueprint_hash }.into());
-        }
-
-        if cell::v1::is_valid_transition(&cell.state, &CellState::Provisioning) {
-            cell.state = CellState::Provisioning;
-            cell.state_entered_at = changes.command_time();
-            changes.put_cell(&id, &cell)?;
-        }
-
-        return Ok(CommandResult::Ok);
-    }
-
-    if changes.meta.cell_count >= CELLS_MAX {
-        return Err(Rejection::TooManyCells { cells: changes.meta.cell_count, max: CELLS_MAX }.into());
-    }
-
-    let cell = Cell::new(blueprint, blueprint_hash, CellState::Provisioning, accounts_max, changes.command_time());
-    changes.put_cell(&id, &cell)?;
-    changes.meta.cell_count += 1;
-    Ok(CommandResult::Ok)
-}
 
 /// Records the addresses of a cell's nodes. They cannot change afterwards, because a restarted provisioner must find
 /// the same processes.
@@ -82,28 +39,6 @@ pub fn record_planned_nodes(changes: &mut ChangeSet<'_>, id: CellId, nodes: Vec<
         Some(format!("assigned addresses: {node_list}")),
         OperationState::Running,
     )?;
-    Ok(CommandResult::Ok)
-}
-
-/// Changes the state of a cell. Idempotent.
-pub fn change_state(changes: &mut ChangeSet<'_>, id: CellId, to: CellState) -> ApplyResult {
-    let mut cell = changes.require_cell(&id)?;
-    if cell.state == to {
-        return Ok(CommandResult::Ok);
-    }
-
-    if !cell::v1::is_valid_transition(&cell.state, &to) {
-        let from = cell::state_name(&cell.state).into();
-        let to = cell::state_name(&to).into();
-        return Err(Rejection::InvalidCellTransition { cell: id, from, to }.into());
-    }
-
-    cell.state = to;
-    cell.state_entered_at = changes.command_time();
-    changes.put_cell(&id, &cell)?;
-    if cell.state == CellState::Active {
-        publish_to_routers(changes, id, cell.nodes)?;
-    }
     Ok(CommandResult::Ok)
 }
 

@@ -1,5 +1,5 @@
-//! Applies the commands that start and update operations, which are the progress records of long-running work such as a
-//! purge. The operations of a cell's lifecycle are updated by the cell commands instead.
+//! Applies the command that updates an operation, which is the progress record of long-running work such as a purge.
+//! The operations of a cell's lifecycle are updated by the cell commands instead.
 
 use crate::directory::{
     change_set::{ApplyResult, ChangeSet},
@@ -7,13 +7,7 @@ use crate::directory::{
     read,
     reason::Reason,
 };
-use bulkhead_api::{OperationKind, OperationState};
-
-/// Starts an operation.
-pub fn start(changes: &mut ChangeSet<'_>, kind: OperationKind, target: String) -> ApplyResult {
-    let operation = changes.start_operation(kind, target, "begun")?;
-    Ok(CommandResult::OperationStarted { operation })
-}
+use bulkhead_api::OperationState;
 
 /// Adds a progress message (a step) to an operation, or finishes the operation. A finished operation does not change.
 pub fn record_step(

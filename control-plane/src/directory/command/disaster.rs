@@ -23,7 +23,8 @@ pub enum DisasterRecoveryCommand {
     /// if a later one is already recorded.
     AddTombstones(Vec<Tombstone>),
     Hold(HoldCommand),
-    /// Like [`super::Command::WriteOffAccounts`], but also records which of the accounts had been deleted.
+    /// Adds some accounts of a written-off cell to the list of written-off accounts, records which of them had been
+    /// deleted, removes their records, and frees their access keys and email addresses.
     WriteOffAccounts {
         cell: CellId,
         accounts: BTreeSet<AccountId>,

@@ -12,6 +12,8 @@ use std::fmt::{self, Debug};
 pub trait DirectoryCommand: Serialize + DeserializeOwned + Debug + Send + Sync + 'static {
     /// The number that identifies this command set, written before each of its commands in the log. It must never
     /// change. [`Command`] has no tag: its variant indexes, 0 to 58, appear in that position instead.
+    ///
+    /// A set whose tag is 90 or above is [self-describing](bulkhead_model::tagged), so its commands can gain fields.
     const TAG: Option<u32>;
 
     /// The oldest version of the directory's format that has this command.
@@ -34,7 +36,7 @@ pub fn variant_name(value: &impl Serialize) -> String {
 pub struct CommandEnvelope<C = Command> {
     /// The proposer's wall-clock time. The directory's time never goes backwards.
     pub time: Timestamp,
-    #[serde(with = "tagged")]
+    #[serde(with = "prefixed")]
     pub command: C,
     /// The caller, for the audit log. `None` in directory format 1.
     #[serde(rename = "who")]
@@ -50,12 +52,16 @@ impl<C: DirectoryCommand> Record for CommandEnvelope<C> {
 
 /// Encodes a command preceded by its tag. In postcard, this gives the same bytes as an enum variant whose index is the
 /// tag.
-mod tagged {
+mod prefixed {
     use super::DirectoryCommand;
+    use bulkhead_model::tagged::Tagged;
     use serde::{Deserialize, Deserializer, Serialize as _, Serializer, de::Error as _};
+
+    const FIRST_SELF_DESCRIBING_SET: u32 = 90;
 
     pub fn serialize<C: DirectoryCommand, S: Serializer>(command: &C, serializer: S) -> Result<S::Ok, S::Error> {
         match C::TAG {
+            Some(tag @ FIRST_SELF_DESCRIBING_SET..) => (tag, Tagged(command)).serialize(serializer),
             Some(tag) => (tag, command).serialize(serializer),
             None => command.serialize(serializer),
         }
@@ -63,7 +69,11 @@ mod tagged {
 
     pub fn deserialize<'de, C: DirectoryCommand, D: Deserializer<'de>>(deserializer: D) -> Result<C, D::Error> {
         let Some(expected) = C::TAG else { return C::deserialize(deserializer) };
-        let (tag, command) = <(u32, C)>::deserialize(deserializer)?;
+        let (tag, command) = if expected >= FIRST_SELF_DESCRIBING_SET {
+            <(u32, Tagged<C>)>::deserialize(deserializer).map(|(tag, Tagged(command))| (tag, command))?
+        } else {
+            <(u32, C)>::deserialize(deserializer)?
+        };
         if tag == expected { Ok(command) } else { Err(D::Error::custom("the command is of another subject")) }
     }
 }

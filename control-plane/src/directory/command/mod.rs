@@ -8,9 +8,8 @@
 pub use disaster::DisasterRecoveryCommand;
 
 use super::format::{V1, V2, V3, V4, V5, V6, V7, V8, V12};
-use super::reason::Reason;
 use super::record::{CertificateSummary, StoredResponse};
-use crate::machine::legacy;
+use super::{legacy, reason::Reason};
 use bulkhead_api::{CellNode, CellState, OperationKind, OperationState, ReplaceStep, Role, SettingTarget};
 use bulkhead_model::{
     AccessKeyId, AccountId, AccountLimits, CellId, ClaimId, NodeId, Timestamp,
@@ -40,7 +39,7 @@ pub use recovery::RecoveryStep;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Command {
-    /// Creates an account with its first access key, and reserves capacity for it in the best of the candidate cells.
+    /// Superseded by `PlaceAccountWithReservation`.
     CreateAccount(CreateAccount),
     /// Records that the cell has created the account and its first access key.
     ActivateAccount {
@@ -73,7 +72,7 @@ pub enum Command {
     RemoveKeyRecord {
         key: AccessKeyId,
     },
-    /// Records a cell to be stamped. Idempotent, except that proposing it again retries a failed cell.
+    /// Superseded by `RequestCell`.
     StampCell {
         cell: CellId,
         blueprint: String,
@@ -86,6 +85,7 @@ pub enum Command {
         cell: CellId,
         nodes: Vec<CellNode>,
     },
+    /// Superseded by `AdvanceCellState`.
     #[serde(rename = "MoveCell")]
     SetCellState {
         cell: CellId,
@@ -130,7 +130,7 @@ pub enum Command {
         cell: CellId,
         node: NodeId,
     },
-    /// Replaces the rate limits of an account. A controller then sends them to the cell.
+    /// Superseded by `SetLimitsWithoutReserving`.
     SetLimits {
         account: AccountId,
         limits: AccountLimits,
@@ -191,9 +191,9 @@ pub enum Command {
     RemoveCellRecord {
         cell: CellId,
     },
-    /// Like `CreateAccount`, but compares the cells by bytes, objects and requests as well as by accounts, and only
-    /// considers cells that are certified or need no certificate.
+    /// Superseded by `PlaceAccountWithReservation`.
     PlaceAccount(PlaceAccount),
+    /// Superseded by `SetQuotaWithoutReserving`.
     SetQuota {
         account: AccountId,
         quota: Quota,
@@ -216,6 +216,7 @@ pub enum Command {
         account: AccountId,
         version: u64,
     },
+    /// Superseded: the command that starts the work also starts its operation.
     BeginOperation {
         kind: OperationKind,
         target: String,
@@ -224,7 +225,7 @@ pub enum Command {
     #[serde(rename = "NoteOperation")]
     RecordOperationProgress {
         operation: u64,
-        #[serde(with = "legacy::reasons")]
+        #[serde(with = "legacy::optional_reason")]
         step: Option<Reason>,
         state: OperationState,
     },
@@ -288,13 +289,11 @@ pub enum Command {
         text: String,
     },
     // The following commands were added in format 5.
-    /// Like `PlaceAccount`, with default quotas. Any value that the account's quota does not set is taken from the
-    /// default quota of the chosen cell. No capacity is reserved for defaults.
+    /// Superseded by `PlaceAccountWithReservation`.
     #[serde(rename = "PlaceAccountWithin")]
     PlaceAccountWithDefaultQuotas {
         #[serde(rename = "place")]
         placement: PlaceAccount,
-        /// One default quota for each candidate cell.
         #[serde(rename = "defaults")]
         default_quotas: Vec<Quota>,
     },
@@ -307,8 +306,8 @@ pub enum Command {
     // The following commands were added in format 7.
     /// Sets the fleet's identity, or imports records from snapshots and cells that are missing from the directory.
     Recover(RecoveryStep),
-    /// Like `PlaceAccountWithDefaultQuotas`, but reserves `reserved` regardless of the limits and the quota. All
-    /// candidates are in regions that the account allows.
+    /// Creates an account with its first access key, and reserves `reserved` for it in the best of the candidate cells.
+    /// `default_quotas` has one entry for each candidate, for the values that the account's quota does not set.
     #[serde(rename = "PlaceAccountReserving")]
     PlaceAccountWithReservation {
         #[serde(rename = "place")]
@@ -317,14 +316,13 @@ pub enum Command {
         default_quotas: Vec<Quota>,
         reserved: ResourceAmounts,
     },
-    /// Like `SetLimits`, but does not change the account's reserved capacity.
+    /// Replaces the rate limits of an account. A controller then sends them to the cell.
     #[serde(rename = "CapRequests")]
     SetLimitsWithoutReserving {
         account: AccountId,
         limits: AccountLimits,
     },
-    /// Like `SetQuota`, but does not change the account's reserved capacity, unless the new quota is lower than the
-    /// reservation.
+    /// Replaces the quota of an account, and lowers a reservation that exceeds it.
     #[serde(rename = "CapStorage")]
     SetQuotaWithoutReserving {
         account: AccountId,
@@ -362,8 +360,7 @@ pub enum Command {
         #[serde(rename = "note")]
         progress_message: String,
     },
-    /// Adds some accounts of a written-off cell to the list of written-off accounts, removes their records, and frees
-    /// their access keys and email addresses.
+    /// Superseded by `DisasterRecoveryCommand::WriteOffAccounts`.
     WriteOffAccounts {
         cell: CellId,
         accounts: BTreeSet<AccountId>,

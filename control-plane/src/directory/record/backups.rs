@@ -1,6 +1,6 @@
 //! Records of the backups of accounts, and of restores from them.
 
-use crate::directory::format::{Record, V11, V13, V14};
+use crate::directory::format::{Record, V11, V13, V14, tagged_record};
 use bulkhead_api::{BackupRestore, BackupScope, BackupTarget};
 use bulkhead_model::{AccountId, CellId, Epoch, HostName, NodeId, Timestamp};
 use bulkhead_raft_store::{fields_added_later, records};
@@ -114,6 +114,7 @@ records! { V13; TargetChecks => "checks of the backup target"; }
 /// Allows the backups of a purged account to expire. Only the command that finishes the purge writes this record, and a
 /// restore of the account deletes it. Unlike a tombstone, it is never rebuilt by a recovery.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
 pub struct ExpiringBackups {
     pub purged_at: Timestamp,
 }
@@ -127,10 +128,14 @@ pub enum TargetJob {
 
 /// The jobs that keep failing, with their errors. They are stored so that every node can report them.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct TargetJobErrors(pub BTreeMap<TargetJob, String>);
+#[serde(deny_unknown_fields)]
+pub struct TargetJobErrors {
+    pub errors: BTreeMap<TargetJob, String>,
+}
 
 impl TargetJobErrors {
     pub const KEY: &'static [u8] = b"target-job-errors";
 }
 
-records! { V14; ExpiringBackups => "expiring backups", TargetJobErrors => "errors of backup jobs"; }
+tagged_record!(ExpiringBackups => "expiring backups", V14);
+tagged_record!(TargetJobErrors => "errors of backup jobs", V14);

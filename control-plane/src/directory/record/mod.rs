@@ -5,7 +5,7 @@
 
 use super::{
     reason::{Reason, ReasonKind},
-    rules::load::{self, CapacityUsage, SOFT_LIMITS},
+    rules::load::{CapacityUsage, SOFT_LIMITS},
 };
 use bulkhead_api::{
     CellNode, CellState, ClosedBy, NodeReplacement, OperationKind, OperationState, OperationStep, PlacementDecision,
@@ -108,26 +108,6 @@ impl Account {
             confirmed_settings_version: 0,
         }
     }
-
-    /// Returns the capacity that the account reserves after a change to `limits` and `quota`, under the rules before
-    /// directory format 7, in which limits and quotas implied a reservation. An unchanged quota value keeps its current
-    /// reservation, because a value that was taken from the cell's default quota must not start to reserve capacity.
-    pub fn legacy_reservation_after_change(&self, limits: &AccountLimits, quota: &Quota) -> ResourceAmounts {
-        let requested = legacy_reservation(limits, quota);
-        let old_quota = &self.quota;
-        let old_reservation = &self.reserved;
-        let bytes = if quota.bytes == old_quota.bytes { old_reservation.bytes } else { requested.bytes };
-        let objects = if quota.objects == old_quota.objects { old_reservation.objects } else { requested.objects };
-        ResourceAmounts { bytes, objects, ..requested }
-    }
-}
-
-/// Returns the capacity that these limits and this quota reserve under the rules before directory format 7. The
-/// `accounts` field is 0.
-pub fn legacy_reservation(limits: &AccountLimits, quota: &Quota) -> ResourceAmounts {
-    let rates = [limits.read_requests, limits.write_requests, limits.list_requests, limits.delete_requests];
-    let requests = rates.into_iter().flatten().fold(0_u64, u64::saturating_add);
-    ResourceAmounts { accounts: 0, bytes: quota.bytes.unwrap_or(0), objects: quota.objects.unwrap_or(0), requests }
 }
 
 /// An access key without its secret.
@@ -276,17 +256,6 @@ impl Cell {
     /// `default_region`.
     pub fn region_or<'a>(&'a self, default_region: &'a str) -> &'a str {
         if self.region.is_empty() { default_region } else { &self.region }
-    }
-
-    /// Returns the number of accounts and the account capacity, which were the only inputs to placement in directory
-    /// format 1.
-    pub fn account_load_in_format_1(&self) -> load::AccountLoad {
-        load::AccountLoad { account_count: self.account_count, capacity: self.accounts_max }
-    }
-
-    /// Whether the cell accepts another account under the rules of directory format 1.
-    pub fn accepts_account_in_format_1(&self) -> bool {
-        self.state == CellState::Active && self.account_load_in_format_1().has_capacity()
     }
 
     /// Returns the capacity that the blueprint declares. Amounts that are not recorded are 0.

@@ -1,9 +1,11 @@
 //! Records of account moves between cells, of the copies that moves leave behind, and of cells that are being drained.
 
 use crate::{
-    directory::reason::{Reason, ReasonKind},
+    directory::{
+        legacy,
+        reason::{Reason, ReasonKind},
+    },
     limits::{backups::EPOCHS_SKIPPED_ON_RESTORE, standbys::EPOCHS_SKIPPED_ON_HOLD},
-    machine::legacy,
 };
 use bulkhead_api::SyncPoint;
 use bulkhead_model::{CellId, Epoch, Timestamp, api::control_plane::ResourceAmounts};
@@ -53,7 +55,7 @@ pub struct CopyRecord {
     pub expires_at: Timestamp,
     pub state: CopyState,
     /// The error that prevents the copy from being kept up to date or from being deleted.
-    #[serde(rename = "trouble", with = "legacy::reasons")]
+    #[serde(rename = "trouble", with = "legacy::optional_reason")]
     pub last_error: Option<Reason>,
     /// Set if the copy is a standby, which is kept up to date permanently. `expires_at` is then ignored.
     pub standby: Option<Standby>,

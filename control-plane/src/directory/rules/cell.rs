@@ -184,22 +184,6 @@ pub fn state_name(state: &CellState) -> &'static str {
     }
 }
 
-/// The transitions of directory format 1. The commands of that format must keep their behaviour, so these must not
-/// change.
-pub mod v1 {
-    use super::CellState;
-
-    /// Whether a cell could go from one state to another.
-    pub fn is_valid_transition(from: &CellState, to: &CellState) -> bool {
-        match (from, to) {
-            (CellState::Provisioning, CellState::Forming | CellState::Failed { .. })
-            | (CellState::Forming, CellState::Active | CellState::Failed { .. })
-            | (CellState::Failed { .. }, CellState::Provisioning) => true,
-            (_, _) => false,
-        }
-    }
-}
-
 /// Whether one of the node's listeners has this address.
 pub fn has_address(node: &CellNode, address: std::net::IpAddr) -> bool {
     [node.s3, node.admin, node.peer].iter().any(|listener| listener.ip() == address)
@@ -303,19 +287,5 @@ mod tests {
                 && !is_routed(&CellState::Lost)
                 && !is_opened_by_certificate(&CellState::Lost)
         );
-    }
-
-    #[test]
-    fn directory_format_1_transitions_are_unchanged() {
-        let valid_transitions = [(1, 2), (1, 12), (2, 4), (2, 12), (12, 1)];
-        for (i, from) in states().iter().enumerate() {
-            for (j, to) in states().iter().enumerate() {
-                assert_eq!(
-                    v1::is_valid_transition(from, to),
-                    valid_transitions.contains(&(i, j)),
-                    "{from:?} to {to:?}"
-                );
-            }
-        }
     }
 }

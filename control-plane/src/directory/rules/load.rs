@@ -200,31 +200,3 @@ pub fn format_amount(dimension: ResourceKind, value: u64) -> String {
 fn percent_of(value: u64, percent: u64) -> u64 {
     u64::try_from((u128::from(value) * u128::from(percent)).div_ceil(100)).unwrap_or(u64::MAX)
 }
-
-/// The load of a cell measured only in accounts, as used by the placement rules of directory format 1.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct AccountLoad {
-    /// The number of accounts, including those that are being created.
-    pub account_count: u64,
-    /// The number of accounts that the cell is declared to hold.
-    pub capacity: u64,
-}
-
-impl AccountLoad {
-    /// Number of accounts at which the cell is closed to new ones.
-    pub fn soft_limit(self) -> u64 {
-        self.capacity.saturating_mul(SOFT_LIMIT_PERCENT) / 100
-    }
-
-    /// Whether another account fits below the soft limit.
-    pub fn has_capacity(self) -> bool {
-        self.account_count < self.soft_limit()
-    }
-
-    /// Whether this cell has a larger share of free capacity than `other`. Compares the fractions exactly, without
-    /// dividing.
-    pub fn has_larger_free_share_than(self, other: Self) -> bool {
-        let free = |load: Self| u128::from(load.soft_limit().saturating_sub(load.account_count));
-        free(self) * u128::from(other.soft_limit()) > free(other) * u128::from(self.soft_limit())
-    }
-}

@@ -295,6 +295,7 @@ mod v12_copies;
 mod v13;
 mod v13_hosts;
 mod v14_backups;
+mod v14_reasons;
 mod v2;
 mod v3;
 mod v4;

@@ -83,7 +83,7 @@ pub fn backup_problems(
     problems.extend(data_protection::backup_target_problems(&checks));
     let audit_job = cx.job_runner.list().into_iter().find(|job| job.job == audit_backup::JOB_NAME);
     problems.extend(audit_job.and_then(|job| data_protection::audit_backup_problem(&job, &checks)));
-    let job_errors = read::backups::target_job_errors(&view)?.0;
+    let job_errors = read::backups::target_job_errors(&view)?.errors;
     problems.extend(job_errors.iter().map(|(job, error)| data_protection::target_job_problem(*job, error)));
     Ok((problems, coverage.without_unreadable(count_unreadable_backups(index, &checks))))
 }

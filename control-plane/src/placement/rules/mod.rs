@@ -8,10 +8,7 @@
 pub mod headroom;
 pub mod regions;
 
-use crate::{
-    directory::rules::load::AccountLoad,
-    limits::{HASH_RING_POINTS_PER_CELL, PLACEMENT_CANDIDATES},
-};
+use crate::limits::{HASH_RING_POINTS_PER_CELL, PLACEMENT_CANDIDATES};
 use bulkhead_model::{AccountId, CellId};
 use consistent_hash::{DefaultHash, Node, StaticHashRing};
 
@@ -44,18 +41,6 @@ impl Ring {
 /// Like [`Ring::candidates`], but builds a temporary ring.
 pub fn candidates(account: AccountId, eligible: &[CellId]) -> Vec<CellId> {
     Ring::new(eligible).candidates(account)
-}
-
-/// Chooses a cell by the rules of directory format 1, which measure capacity only in accounts. Returns the position of
-/// the candidate with the largest free share, or the earlier one in a tie. Returns `None` if all candidates are full.
-pub fn choose_by_account_count(candidates: &[AccountLoad]) -> Option<usize> {
-    let mut best: Option<(usize, AccountLoad)> = None;
-    for (position, &load) in candidates.iter().enumerate().filter(|(_, load)| load.has_capacity()) {
-        if best.is_none_or(|(_, best_load)| load.has_larger_free_share_than(best_load)) {
-            best = Some((position, load));
-        }
-    }
-    best.map(|(position, _)| position)
 }
 
 #[cfg(test)]
@@ -101,25 +86,6 @@ mod tests {
             let mut new = candidates(id, &after);
             new.retain(|cell| cell.as_str() != "c9");
             assert_eq!(new[..], old[..new.len()], "account {id}");
-        }
-    }
-
-    #[test]
-    fn cell_with_most_headroom_wins_and_ties_keep_ring_order() {
-        let load = |accounts, capacity| AccountLoad { account_count: accounts, capacity };
-        let cases: [(&[AccountLoad], Option<usize>); 6] = [
-            (&[], None),
-            (&[load(70, 100)], None),
-            (&[load(69, 100)], Some(0)),
-            (&[load(5, 100), load(5, 100)], Some(0)),
-            (&[load(6, 100), load(5, 100)], Some(1)),
-            // The soft limits are 70 and 700 accounts. The cell with 10 of 700 has a larger free share than the cell
-            // with 5 of 70, although it has more accounts.
-            (&[load(5, 100), load(10, 1_000), load(700, 1_000)], Some(1)),
-        ];
-
-        for (loads, expected) in cases {
-            assert_eq!(choose_by_account_count(loads), expected, "{loads:?}");
         }
     }
 }

@@ -1,7 +1,10 @@
 //! Applies the commands that track backup schedules, backup results and running restores. The backup data itself is in
 //! the backup target.
 
-use super::{command::BackupCommand, record::BackupRecord};
+use super::{
+    command::{BackupCommand, TargetJobCommand},
+    record::BackupRecord,
+};
 use crate::{
     cells::apply::lifecycle,
     directory::{
@@ -13,7 +16,7 @@ use crate::{
         record::{
             backups::{
                 BackupConfig, BackupScheduleChangedAt, BackupTargetChangedAt, RestoreRecord, TargetCheck,
-                TargetChecker, TargetChecks, TargetJob, TargetJobErrors,
+                TargetChecker, TargetChecks, TargetJobErrors,
             },
             disaster_recovery::ReservedBucketName,
         },
@@ -116,8 +119,6 @@ pub fn run(changes: &mut ChangeSet<'_>, command: BackupCommand) -> ApplyResult {
             }
         }
         BackupCommand::DeleteTargetCheck(checker) => replace_target_check(changes, &checker, None)?,
-        BackupCommand::EndBackupExpiry { account, purged_at } => end_expiry(changes, account, purged_at)?,
-        BackupCommand::RecordTargetJobError { job, error } => replace_job_error(changes, job, error)?,
     }
 
     if config != old_config {
@@ -148,21 +149,22 @@ fn replace_target_check(
     Ok(())
 }
 
-fn end_expiry(changes: &mut ChangeSet<'_>, account: AccountId, purged_at: Timestamp) -> Result<(), StoreError> {
-    let record = read::backups::expiring_backups(changes.view, account)?;
-    if record.is_some_and(|record| record.purged_at == purged_at) {
-        backup_expiry::end(changes, account)?;
+pub fn apply_target_job_command(changes: &mut ChangeSet<'_>, command: TargetJobCommand) -> ApplyResult {
+    match command {
+        TargetJobCommand::EndBackupExpiry { account, purged_at } => {
+            let record = read::backups::expiring_backups(changes.view, account)?;
+            if record.is_some_and(|record| record.purged_at == purged_at) {
+                backup_expiry::end(changes, account)?;
+            }
+        }
+        TargetJobCommand::RecordTargetJobError { job, error } => {
+            let mut record = read::backups::target_job_errors(changes.view)?;
+            record.errors.remove(&job);
+            record.errors.extend(error.map(|error| (job, error)));
+            changes.put(keys::META, TargetJobErrors::KEY.into(), &record);
+        }
     }
-    Ok(())
-}
-
-fn replace_job_error(changes: &mut ChangeSet<'_>, job: TargetJob, error: Option<String>) -> Result<(), StoreError> {
-    let TargetJobErrors(mut errors) = read::backups::target_job_errors(changes.view)?;
-    errors.remove(&job);
-    errors.extend(error.map(|error| (job, error)));
-
-    changes.put(keys::META, TargetJobErrors::KEY.into(), &TargetJobErrors(errors));
-    Ok(())
+    Ok(CommandResult::Ok)
 }
 
 fn put_backup_record(changes: &mut ChangeSet<'_>, account: AccountId, record: Option<&BackupRecord>) {

@@ -101,17 +101,6 @@ pub enum BackupCommand {
     },
     /// Deletes the check of a process that is no longer running.
     DeleteTargetCheck(TargetChecker),
-    /// Records that the backups of a purged account have been removed, or must be kept. Ignored unless the account was
-    /// last purged at `purged_at`.
-    EndBackupExpiry {
-        account: AccountId,
-        purged_at: Timestamp,
-    },
-    /// Records why a job keeps failing, or that it works again.
-    RecordTargetJobError {
-        job: TargetJob,
-        error: Option<String>,
-    },
 }
 
 impl DirectoryCommand for BackupCommand {
@@ -119,7 +108,6 @@ impl DirectoryCommand for BackupCommand {
 
     fn min_format_version(&self) -> u8 {
         match self {
-            Self::EndBackupExpiry { .. } | Self::RecordTargetJobError { .. } => V14,
             Self::ReserveBucketNames { .. }
             | Self::BeginRestoreWithLocks(_)
             | Self::BeginDrillInTemporaryCell { .. }
@@ -128,5 +116,24 @@ impl DirectoryCommand for BackupCommand {
             Self::MarkBackupUnusable { .. } | Self::PreserveLastDrill { .. } => V12,
             _ => V11,
         }
+    }
+}
+
+/// The commands of the jobs that maintain the backup target.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub enum TargetJobCommand {
+    /// Records that the backups of a purged account have been removed, or must be kept. Ignored unless the account was
+    /// last purged at `purged_at`.
+    EndBackupExpiry { account: AccountId, purged_at: Timestamp },
+    /// Records why a job keeps failing, or that it works again.
+    RecordTargetJobError { job: TargetJob, error: Option<String> },
+}
+
+impl DirectoryCommand for TargetJobCommand {
+    const TAG: Option<u32> = Some(91);
+
+    fn min_format_version(&self) -> u8 {
+        V14
     }
 }

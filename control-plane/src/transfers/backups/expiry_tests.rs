@@ -1,6 +1,10 @@
 //! Tests of when the backups of an account that has left the fleet are removed.
 
-use super::{command::BackupCommand, controller::expiry::remove_expired_backups, tests::fixture_with_backup_target};
+use super::{
+    command::{BackupCommand, TargetJobCommand},
+    controller::expiry::remove_expired_backups,
+    tests::fixture_with_backup_target,
+};
 use crate::{
     accounts::plan::restrictions,
     directory::{
@@ -85,7 +89,7 @@ async fn tombstone_without_record_of_the_purge_removes_no_backups() {
     let purged_at = record.expect("readable").expect("purged").purged_at;
 
     // This leaves the directory as it is after a purge by an earlier release, or after a recovery from the cells.
-    fixture.fleet.propose(BackupCommand::EndBackupExpiry { account: account(), purged_at }).await;
+    fixture.fleet.propose(TargetJobCommand::EndBackupExpiry { account: account(), purged_at }).await;
 
     assert!(fixture.has_backups_after(days(1_000)).await);
 }

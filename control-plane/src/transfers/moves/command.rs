@@ -1,9 +1,6 @@
 //! Directory commands for moves and drains. Their encoding is persisted in the Raft log, and must not change.
 
-use crate::{
-    directory::{command::DirectoryCommand, format::V9, reason::Reason, record::moves::CopyState},
-    machine::legacy,
-};
+use crate::directory::{command::DirectoryCommand, format::V9, legacy, reason::Reason, record::moves::CopyState};
 use bulkhead_model::{AccountId, CellId, Epoch, api::control_plane::ResourceAmounts};
 use bulkhead_transfer::MoveEvent;
 use serde::{Deserialize, Serialize};
@@ -57,7 +54,7 @@ pub enum MoveCommand {
         #[serde(rename = "began")]
         copy_epoch: Epoch,
         state: CopyState,
-        #[serde(rename = "trouble", with = "legacy::reasons")]
+        #[serde(rename = "trouble", with = "legacy::optional_reason")]
         last_error: Option<Reason>,
     },
     /// Deletes the record of the copy that started at `copy_epoch`, after its cell has deleted the data.

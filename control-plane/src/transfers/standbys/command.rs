@@ -1,13 +1,11 @@
 //! Directory commands for standbys and failovers. Their encoding is persisted in the Raft log, and must not change.
 
-use crate::{
-    directory::{
-        command::DirectoryCommand,
-        format::{V11, V12, V13},
-        reason::Reason,
-        record::{disaster_recovery::UnsentWritesState, moves::StandbyPhase},
-    },
-    machine::legacy,
+use crate::directory::{
+    command::DirectoryCommand,
+    format::{V11, V12, V13},
+    legacy,
+    reason::Reason,
+    record::{disaster_recovery::UnsentWritesState, moves::StandbyPhase},
 };
 use bulkhead_api::SyncPoint;
 use bulkhead_model::{
@@ -48,7 +46,7 @@ pub enum StandbyCommand {
         to: StandbyPhase,
         #[serde(rename = "in_sync")]
         sync_point: Option<SyncPoint>,
-        #[serde(rename = "trouble", with = "legacy::reasons")]
+        #[serde(rename = "trouble", with = "legacy::optional_reason")]
         last_error: Option<Reason>,
     },
     /// Makes the standby in cell `to` serve the account, without involving the account's current cell. Idempotent.

@@ -14,7 +14,7 @@ use crate::{
     context::Context,
     directory::{
         DirectoryError,
-        command::Rejection,
+        command::{Proposal, Rejection},
         read,
         record::{Account, backups::RestoreRecord},
         rules::{
@@ -388,7 +388,7 @@ pub async fn start_backups(cx: &Context, accounts: &[AccountId]) -> Result<(), D
     Ok(())
 }
 
-pub async fn propose(cx: &Context, command: BackupCommand) -> Result<(), DirectoryError> {
+pub async fn propose(cx: &Context, command: impl Into<Proposal>) -> Result<(), DirectoryError> {
     cx.directory.propose(command).await.map(drop)
 }
 

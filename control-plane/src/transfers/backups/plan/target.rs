@@ -8,7 +8,7 @@ use crate::{
     context::Context,
     directory::{DirectoryError, read, record::backups::TargetJob},
     limits::backups::TARGET_CHECK_ERROR_CHARS_MAX,
-    transfers::backups::command::BackupCommand,
+    transfers::backups::command::{BackupCommand, TargetJobCommand},
     upgrade,
 };
 use bulkhead_api::{BackupPoint, BackupTarget};
@@ -82,11 +82,11 @@ pub async fn claim_ownership(cx: &Context, repository: &mut BackupRepository) ->
 pub async fn record_job_error(cx: &Context, job: TargetJob, error: Option<&BackupError>) -> Result<(), DirectoryError> {
     let error: Option<String> =
         error.map(|error| error.to_string().chars().take(TARGET_CHECK_ERROR_CHARS_MAX).collect());
-    let recorded_error = read::backups::target_job_errors(&cx.directory.local_view())?.0.remove(&job);
+    let recorded_error = read::backups::target_job_errors(&cx.directory.local_view())?.errors.remove(&job);
     if error == recorded_error || !upgrade::TARGET_JOB_ERRORS.is_open_at(cx.directory.raft_replica().format_version()) {
         return Ok(());
     }
-    propose(cx, BackupCommand::RecordTargetJobError { job, error }).await
+    propose(cx, TargetJobCommand::RecordTargetJobError { job, error }).await
 }
 
 /// Marks a chain as damaged, and schedules a full backup. Does nothing if the target belongs to another fleet.

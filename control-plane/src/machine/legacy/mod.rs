@@ -1,3 +1,0 @@
-//! The shapes that only old logs and old records have.
-
-pub mod reasons;
