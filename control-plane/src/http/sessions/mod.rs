@@ -34,8 +34,6 @@ struct Payload {
     expires: Timestamp,
     #[serde(rename = "grant")]
     role_source: RoleSource,
-    /// The time at which the session was issued, or zero if an older build issued it.
-    #[serde(default)]
     issued: Timestamp,
 }
 

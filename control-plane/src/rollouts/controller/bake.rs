@@ -161,8 +161,8 @@ impl Bake {
     }
 
     /// Returns, for each node, the statistics of tenants' requests since the last poll. Each attempt to send a request
-    /// to a node is counted by the router or cell endpoint that made it. A process that does not respond, or whose
-    /// build is too old to count requests, adds nothing.
+    /// to a node is counted by the router or cell endpoint that made it. A process that does not respond adds
+    /// nothing.
     async fn poll_tenant_stats(&mut self, cx: &Context, cell: &CellId, processes: &[Process]) -> StatsByNode {
         let client = cx.cell_admin.s3_client();
         let path = format!("/tallies/{cell}");
