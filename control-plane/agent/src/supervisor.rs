@@ -26,7 +26,7 @@ use bulkhead_service::{
     shutdown,
     tls::{TlsConfig, TransportSecurity},
 };
-use http::Method;
+use http::{Method, StatusCode};
 use parking_lot::Mutex;
 use serde::Deserialize;
 use std::{
@@ -293,8 +293,10 @@ impl Supervisor {
         if let Some(Err(error)) =
             report::send_to_all(&self.control_plane_addresses, call, is_outdated, on_response).await
         {
-            // A control-plane node may be the first one, and have no other node to ask.
-            let may_start_without_desired_state = matches!(self.server, SupervisedServer::ControlPlane { .. });
+            // Start the server with a default desired state in two cases: the control plane does not manage supervised
+            // servers (404), or the server is a control-plane node, which may be the first and have no other to ask.
+            let may_start_without_desired_state = matches!(self.server, SupervisedServer::ControlPlane { .. })
+                || error.status() == Some(StatusCode::NOT_FOUND);
             if !may_start_without_desired_state || self.desired_state.lock().is_some() {
                 return Err(error.into());
             }
