@@ -12,7 +12,7 @@ from support.namespaces import isolated
 from support.tools import REPOSITORY, require, run_tool
 
 HERE = Path(__file__).parent
-RELEASE = "0bfcaf21"
+RELEASE = "769d0e0a"
 # systemd exits with the status of this service.
 TEST_SERVICE = """
 [Unit]

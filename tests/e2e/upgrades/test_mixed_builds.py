@@ -1,4 +1,4 @@
-"""Nodes of this build and of the last release form one cell. They use different versions of the Raft library."""
+"""Nodes of this build and of the last release form one cell."""
 
 import os
 import subprocess
@@ -17,12 +17,14 @@ from support.signed_chunks import ChunkedUpload
 from support.tools import REPOSITORY
 from support.traffic import repeating
 
-RELEASE = "0bfcaf21"
+RELEASE = "769d0e0a"
+BELOW_FLOOR = "0bfcaf21"
 
 
 @pytest.fixture
 def released_fleet(request, scratch):
-    directory = subprocess.check_output([REPOSITORY / ".ci/earlier-build", RELEASE], text=True).strip()
+    commit = getattr(request, "param", RELEASE)
+    directory = subprocess.check_output([REPOSITORY / ".ci/earlier-build", commit], text=True).strip()
     fleet = Fleet(Path(directory, "debug"))
     fleet.env["BULKHEAD_BIN_DIR"] = fleet.programs
     request.addfinalizer(fleet.down)
@@ -107,7 +109,8 @@ def test_requests_between_cells_work_at_every_step_of_an_upgrade(released_fleet,
 
 
 @pytest.mark.release
-def test_bucket_named_minio_survives_an_upgrade_and_a_move(released_fleet, programs):
+@pytest.mark.parametrize("released_fleet", [BELOW_FLOOR], indirect=True)
+def test_bucket_named_minio_survives_a_cold_start_and_a_move(released_fleet, programs):
     fleet = released_fleet
     account = fleet.account("owner")
     account.bucket("minio")
@@ -115,10 +118,10 @@ def test_bucket_named_minio_survives_an_upgrade_and_a_move(released_fleet, progr
     for key, body in bodies.items():
         account.s3.put_object(Bucket="minio", Key=key, Body=body)
 
-    servers = processes(fleet, role="cell") + processes(fleet, role="router")
-    for server in servers:
-        switch_build(fleet, server.name, programs)
-        wait_until_ready(servers)
+    fleet.programs = fleet.env["BULKHEAD_BIN_DIR"] = os.path.abspath(programs)
+    assert "stop all of it" in fleet.fails("rollout", "start", "--no-new-cell")
+    fleet.run("dev", "down")
+    fleet.up({})
     fleet.run("account", "move", account.id, "--to", account.other_cell())
 
     account.assert_holds("minio", bodies)

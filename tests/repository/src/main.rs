@@ -6,3 +6,4 @@ mod links;
 mod reference;
 mod runbooks;
 mod tidy;
+mod upgrade_floor;

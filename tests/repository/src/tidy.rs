@@ -96,15 +96,15 @@ const EMBEDDED_PATHS: [&str; 2] = ["/web/", "runbooks.md"];
 /// The usual names of variables and fields that hold an error or its text.
 const ERROR_TEXT_NAMES: [&str; 7] = ["why", "reason", "cause", "trouble", "error", "failure", "message"];
 
-struct SourceFile {
+pub struct SourceFile {
     /// Relative to the workspace root, with `/`.
-    path: String,
-    text: String,
+    pub path: String,
+    pub text: String,
 }
 
 impl SourceFile {
     /// The lines of code that satisfy `is_violation`, as `path:line`. Comments are skipped.
-    fn violating_lines(&self, is_violation: impl Fn(&str) -> bool) -> Vec<String> {
+    pub fn violating_lines(&self, is_violation: impl Fn(&str) -> bool) -> Vec<String> {
         let is_code = |line: &str| !line.trim_start().starts_with("//");
         let numbered_lines = self.text.lines().enumerate();
         numbered_lines
@@ -122,7 +122,7 @@ fn workspace_root() -> PathBuf {
     workspace_root
 }
 
-fn sources() -> Vec<SourceFile> {
+pub fn sources() -> Vec<SourceFile> {
     let workspace_root = workspace_root();
     let mut sources = Vec::new();
     for dir in ["crates", "router", "cell", "control-plane", "loadtest", "bulkhead", "tests"] {
@@ -160,7 +160,7 @@ fn references_crate(line: &str, name: &str) -> bool {
 }
 
 #[track_caller]
-fn assert_no_violations(rule: &str, violations: &[String]) {
+pub fn assert_no_violations(rule: &str, violations: &[String]) {
     assert!(violations.is_empty(), "{rule}:\n  {}", violations.join("\n  "));
 }
 

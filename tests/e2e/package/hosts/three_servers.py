@@ -34,12 +34,6 @@ PAGE = HERE.parents[3] / "docs/operators/three-servers.md"
 JOIN_COMMAND = "sudo bulkhead host join .*"
 CELL_BYTES = 96 << 20
 SHORT_WAVES = "--bake-seconds 1 --requests 20"
-RELEASED_ROUTER_CONFIG = """
-[s3_tls]
-listen = "0.0.0.0:443"
-certificates = [{ certificate = "/etc/bulkhead/s3.crt", key = "/etc/bulkhead/s3.key" }]
-redirect = true
-"""
 
 
 class Site:
@@ -158,39 +152,22 @@ def set_up(site):
     site.finish_step("set up the fleet")
 
 
-def set_up_and_upgrade_released_fleet(site):
-    for machine in site.hosts:
-        machine.write("/etc/bulkhead/host.d/router.toml", RELEASED_ROUTER_CONFIG)
-        for name in ("s3.crt", "s3.key"):
-            machine.write(f"/etc/bulkhead/{name}", (site.work / name).read_text())
-    init(site, f"--domain {DOMAIN}")
-    site.start_client(site.json("account create --name team-a --email team-a@example.org"))
-    site.finish_step("set up the fleet with the released package")
-
+def upgrade_released_fleet(site):
+    """Rolls the package out, rolls it back, and then upgrades for good."""
+    released_builds = site.json("rollout status")["builds"].keys()
     for machine in site.machines:
         machine.run("DEBIAN_FRONTEND=noninteractive apt install --yes --allow-downgrades /srv/bulkhead.deb")
+
+    site.run(f"sudo bulkhead rollout start --no-new-cell {SHORT_WAVES}")
+    site.run("sudo bulkhead rollout rollback")
+    until("the released build", lambda: (site.json("rollout status") or {"builds": {}})["builds"].keys() == released_builds)
+    site.finish_step("rolled the upgrade back")
+
+    site.run(f"sudo bulkhead rollout start --finish {SHORT_WAVES}")
     for machine in site.hosts:
         machine.run("systemctl restart bulkhead-host")
-    site.run(f"sudo bulkhead rollout start --finish {SHORT_WAVES}")
-    until("the directory has the new format", lambda: (site.json("rollout status") or {}).get("can_share_hosts"))
+    until("the fleet file is recorded", lambda: site.json("apply /srv/fleet.toml"))
     site.finish_step("upgraded the fleet")
-
-    site.run("cd /srv; sudo bulkhead export > exported.toml; cat exported.toml; sudo bulkhead apply exported.toml")
-    site.run("cd /srv; sudo bulkhead apply fleet.toml")
-    for machine in site.hosts:
-        machine.run("rm /etc/bulkhead/host.d/router.toml")
-    site.run("mkdir -p /media/safe; sudo bulkhead recovery-file save /media/safe/bulkhead-recovery.toml")
-    site.finish_step("moved the configuration into the fleet file")
-
-    assert "machine token" in site.admin.call("bulkhead health").stdout
-
-    def is_token_retired():
-        secrets = site.json("secret list") or {"secrets": []}
-        return any(secret["name"] == "machine-token" and secret["rotated_at"] for secret in secrets["secrets"])
-
-    # The fleet retires the token by itself, ten minutes after a process has last needed it.
-    until("the token is retired", is_token_retired, 1200)
-    site.finish_step("retired the machine token")
 
 
 def check_configuration(site):
@@ -442,7 +419,9 @@ def main():
     try:
         power_on(site.machines)
         prepare_files(site)
-        (set_up_and_upgrade_released_fleet if site.is_upgraded else set_up)(site)
+        set_up(site)
+        if site.is_upgraded:
+            upgrade_released_fleet(site)
         for step in (check_configuration, rotate_secrets, drill, restore_elsewhere, upgrade, grow, replace_server):
             step(site)
         for step in (change_roles, drain, recover_directory, make_mistakes, revoke_server):
