@@ -7,7 +7,7 @@
 mod pages;
 
 use bulkhead_console::{Asset, Console};
-use bulkhead_hosting::builds::BuildInfo;
+use bulkhead_hosting::builds;
 use bulkhead_router::console::ConsoleFactory;
 use clap::CommandFactory as _;
 use std::{
@@ -62,7 +62,7 @@ fn run_cli() -> ExitCode {
         }
         [command] if command == "about" => {
             let directory_format = bulkhead_control_plane::directory::format::NEWEST;
-            println!("{}", BuildInfo::current(bulkhead_cell_index::format::NEWEST_FORMAT, directory_format));
+            println!("{}", builds::current_info(bulkhead_cell_index::format::NEWEST_FORMAT, directory_format));
             ExitCode::SUCCESS
         }
         _ => bulkhead_cli::main(|options, logs_json| bulkhead_server::main(options, logs_json, CONSOLE_FACTORY)),

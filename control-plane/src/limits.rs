@@ -12,15 +12,14 @@ pub mod workers;
 
 use std::time::Duration;
 
+pub use bulkhead_api::limits::{
+    ACCESS_KEYS_PER_ACCOUNT_MAX, ACCOUNT_NAME_CHARS_MAX, BAKE_SECONDS_DEFAULT, BAKE_SECONDS_MAX, BAKE_SECONDS_MIN,
+    CLI_REQUEST_TIMEOUT, EMAIL_BYTES_MAX, HISTORY_ENTRIES_PER_RESPONSE,
+};
+
 /// How long a cell may vouch for an account without asking again. Nodes renew a delegation after a day.
 pub const DELEGATION_LIFETIME: Duration = Duration::from_hours(9 * 24);
 
-/// The maximum length of an account's display name, in characters.
-pub const ACCOUNT_NAME_CHARS_MAX: usize = 64;
-/// The maximum length of an email address, as in RFC 5321.
-pub const EMAIL_BYTES_MAX: usize = 254;
-/// The maximum number of access keys of one account, including keys that are being created or deleted.
-pub const ACCESS_KEYS_PER_ACCOUNT_MAX: usize = 16;
 /// The number of claimed key ids at which an account's unused claims are released. It is higher than the number of
 /// custom keys that a cell allows.
 pub const KEY_CLAIMS_PER_ACCOUNT_MAX: usize = 6_000;
@@ -70,8 +69,6 @@ pub const OPERATIONS_KEPT: u64 = 1_000;
 pub const OPERATION_STEPS_MAX: usize = 64;
 /// The number of audit log entries that are kept.
 pub const AUDIT_ENTRIES_KEPT: u64 = 100_000;
-/// The maximum number of audit entries or operations in one response.
-pub const HISTORY_ENTRIES_PER_RESPONSE: usize = 500;
 /// The maximum number of accounts in one API response.
 pub const ACCOUNTS_PER_RESPONSE: usize = 1_000;
 /// The maximum number of DNS names in one API response.
@@ -90,10 +87,6 @@ pub const SETTING_OVERRIDES_MAX: u64 = 1_000;
 pub const SETTINGS_LONG_POLL_CELLS_MIN: u64 = 50;
 /// The number of earlier values that are kept for each setting.
 pub const SETTING_HISTORY_KEPT: usize = 8;
-/// The default, minimum and maximum bake time: how long cells are observed before a rollout continues to the next cell.
-pub const BAKE_SECONDS_DEFAULT: u64 = 60;
-pub const BAKE_SECONDS_MIN: u64 = 10;
-pub const BAKE_SECONDS_MAX: u64 = 86_400;
 /// A cell counts as failing if at least this many requests failed between two observations, and they were at least one
 /// in [`FAILED_REQUESTS_ONE_IN`] of all requests.
 pub const FAILED_REQUESTS_THRESHOLD: u64 = 10;
@@ -258,8 +251,6 @@ pub const CELL_CALL_TIMEOUT: Duration = Duration::from_secs(4);
 /// How often a cell's public key is fetched again. Apart from rotations, which reset the cache, the key changes only
 /// if the cell loses that part of its index.
 pub const PUBLIC_KEY_CACHE_TTL: Duration = Duration::from_secs(600);
-/// How long the CLI waits for a response. Longer than the server's own deadline.
-pub const CLI_REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 const _: () = assert!(CLI_REQUEST_TIMEOUT.as_secs() > API_REQUEST_TIMEOUT.as_secs());
 /// How long an account's object versions are searched for Object Lock protection before a purge. The last call to the
 /// cell may start at the end of this time.

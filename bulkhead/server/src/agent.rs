@@ -14,7 +14,7 @@ use bulkhead_control_plane::hosts::endpoints::REGISTER_SERVER;
 use bulkhead_hosting::{
     files::write_if_changed,
     host_dir,
-    process_record::ProcessInstance,
+    process_record::instance_of_pid,
     protocol::{
         CONTROL_PLANE_PROCESS, FleetSecret, HostDesiredState, HostMode, HostReport, MachineHardware, NodeAction,
         NodeRef, ProcessReport, ROUTER_PROCESS, RegisterServerRequest, RegisterServerResponse, ReportResponse,
@@ -208,7 +208,7 @@ impl<'a> Agent<'a> {
     fn build_report(&self) -> anyhow::Result<HostReport> {
         let Layout { host_dir, node, .. } = self.layout;
         let build = build::current_build();
-        let instance = ProcessInstance::from_pid(std::process::id());
+        let instance = instance_of_pid(std::process::id());
         let describe_part = |name: String| ProcessReport {
             name,
             running: instance.clone().map(|instance| RunningProcess { build: build.into(), instance, memory_bytes: 0 }),

@@ -4,7 +4,9 @@
 use bulkhead_hosting::{
     error::{HostError, io_error_at},
     files::{create_private_dir, to_toml, write_if_changed},
-    host_config::{DIR_NAME, DistributedConfig, HostConfig, OVERRIDE_FILES, with_local_paths},
+    host_config::{
+        DIR_NAME, DistributedConfig, HostConfig, OVERRIDE_FILES, load_received, save_received, with_local_paths,
+    },
     host_dir::{self, HostDir},
 };
 use bulkhead_model::Timestamp;
@@ -51,14 +53,14 @@ impl Overrides {
 
     /// Stores the configuration from the control plane, unless the host has a newer one.
     pub fn store(&self, distributed: &DistributedConfig) -> Result<(), HostError> {
-        let stored = DistributedConfig::load(&self.fleet_dir)?;
+        let stored = load_received(&self.fleet_dir)?;
         if stored.as_ref().is_some_and(|stored| stored.changed_at > distributed.changed_at) {
             return Ok(());
         }
 
         self.write_files(&distributed.config)?;
         if stored.as_ref() != Some(distributed) {
-            distributed.save(&self.fleet_dir)?;
+            save_received(&self.fleet_dir, distributed)?;
         }
         Ok(())
     }
@@ -80,7 +82,7 @@ impl Overrides {
     }
 
     pub fn changed_at(&self) -> Result<Option<Timestamp>, HostError> {
-        Ok(DistributedConfig::load(&self.fleet_dir)?.map(|stored| stored.changed_at))
+        Ok(load_received(&self.fleet_dir)?.map(|stored| stored.changed_at))
     }
 
     /// Returns a digest of each file in `host.d` that changes the configuration from the control plane. Comments and

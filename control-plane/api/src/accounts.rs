@@ -1,5 +1,6 @@
 //! Accounts, and their users, access keys and buckets.
 
+use crate::limits::{ACCOUNT_NAME_CHARS_MAX, EMAIL_BYTES_MAX};
 use bulkhead_model::{
     AccessKeyId, AccountId, AccountLimits, CellId, ClaimId, Epoch, Timestamp,
     api::{
@@ -165,4 +166,48 @@ pub struct Bucket {
     pub claim: ClaimId,
     /// Whether the cell has confirmed that the bucket exists.
     pub committed: bool,
+}
+
+/// An invalid name or email address. The message states the accepted form.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub enum InvalidAccount {
+    #[error(
+        "a name must have 1 to {ACCOUNT_NAME_CHARS_MAX} characters, with no control characters and no leading or \
+         trailing spaces"
+    )]
+    Name,
+    #[error(
+        "an email address must have the form name@domain, with exactly one '@', no spaces, and at most \
+         {EMAIL_BYTES_MAX} bytes"
+    )]
+    Email,
+}
+
+/// Checks a display name.
+///
+/// # Errors
+/// Returns [`InvalidAccount::Name`] if the name is invalid.
+pub fn check_name(name: &str) -> Result<(), InvalidAccount> {
+    let has_valid_length = (1..=ACCOUNT_NAME_CHARS_MAX).contains(&name.chars().count());
+    let has_valid_chars = name == name.trim() && !name.chars().any(char::is_control);
+    if has_valid_length && has_valid_chars { Ok(()) } else { Err(InvalidAccount::Name) }
+}
+
+/// Checks an email address, but only for problems that would break the directory. Only a delivered message can prove
+/// that an address exists.
+///
+/// # Errors
+/// Returns [`InvalidAccount::Email`] if the address is invalid.
+pub fn check_email(email: &str) -> Result<(), InvalidAccount> {
+    let has_valid_chars = !email.chars().any(|c| c.is_whitespace() || c.is_control());
+    match email.split_once('@') {
+        Some((local_part, domain)) if !local_part.is_empty() && !domain.is_empty() && !domain.contains('@') => {
+            if has_valid_chars && email.len() <= EMAIL_BYTES_MAX {
+                Ok(())
+            } else {
+                Err(InvalidAccount::Email)
+            }
+        }
+        Some(_) | None => Err(InvalidAccount::Email),
+    }
 }

@@ -1,8 +1,13 @@
 //! The fleet's health report for operators.
 
-use bulkhead_model::{CellId, Timestamp};
+use bulkhead_model::{
+    CellId, Timestamp,
+    api::cell::{RepairProgress, ShardDiskCounts},
+    text,
+};
 use schemars::JsonSchema;
 use serde::{Deserialize, Deserializer, Serialize};
+use std::time::Duration;
 
 /// All problems that the control plane has detected, the most severe first.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -207,4 +212,29 @@ fn deserialize_any_kind<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Pr
     let name = String::deserialize(deserializer)?;
     let known = ProblemKind::ALL.into_iter().find(|(_, known_name)| *known_name == name);
     Ok(known.map_or(ProblemKind::HealthUnknown, |(kind, _)| kind))
+}
+
+/// Explains why a node cannot store all its shards, if it cannot.
+pub fn describe_shard_disk_shortage(
+    ShardDiskCounts { needed, writable, with_free_space, .. }: ShardDiskCounts,
+) -> Option<String> {
+    let (usable, state) =
+        if writable < needed { (writable, "in service") } else { (with_free_space, "with free space") };
+    let disks = text::format_count(usable, "data disk");
+    (usable < needed)
+        .then(|| format!("cannot store or rebuild all its shards: it has {disks} {state} and needs {needed}"))
+}
+
+/// Describes the remaining repair work, with the time until full redundancy.
+pub fn describe_repair_progress(progress: RepairProgress) -> String {
+    let bytes = text::format_bytes(progress.missing_bytes);
+    let rate = text::format_bytes(progress.bytes_per_second);
+    match (progress.missing_bytes, progress.seconds_left) {
+        (0, _) => "checking for missing chunk copies; the time until full redundancy is not known yet".into(),
+        (_, None) => format!("rebuilding {bytes} of chunk copies; the time until full redundancy is not known yet"),
+        (_, Some(seconds)) => {
+            let time = text::format_duration(Duration::from_secs(seconds));
+            format!("rebuilding {bytes} of chunk copies at {rate}/s; full redundancy in about {time}")
+        }
+    }
 }

@@ -1,4 +1,4 @@
-//! The types of the control plane's API (`/v1/...`, JSON, bearer token) that only operators and their tools use.
+//! The [`endpoints`] of the control plane's API (`/v1/...`, JSON), and the types that only operators and hosts use.
 //!
 //! Routers and cells must not depend on this crate. Their part of the API is in [`bulkhead_model::api::control_plane`].
 //!
@@ -17,10 +17,15 @@ mod cells;
 pub mod certificate;
 pub mod dates;
 mod dns;
+pub mod endpoints;
 mod fleet;
 pub mod health;
+pub mod hosts;
+pub mod limits;
 mod moves;
 mod operations;
+pub mod periods;
+pub mod rollout;
 mod settings;
 pub mod slo;
 mod standbys;
@@ -30,7 +35,8 @@ mod unsent;
 mod write_off;
 
 pub use accounts::{
-    AccessKeyInfo, Account, Bucket, CreateAccount, CreateUser, CreateUserKey, CreatedAccount, CreatedKey, KeyOwner,
+    AccessKeyInfo, Account, Bucket, CreateAccount, CreateUser, CreateUserKey, CreatedAccount, CreatedKey,
+    InvalidAccount, KeyOwner, check_email, check_name,
 };
 pub use audit_backup::{
     AuditFile, AuditFileContents, AuditFilePage, AuditFinding, AuditFindingKind, AuditVerification,
@@ -43,7 +49,8 @@ pub use backups::{
 pub use cell_recovery::{BlockedAccount, CellRecovery, CellRecoveryPlan};
 pub use cells::{
     Cell, CellLoad, CellNode, CellNodeJobs, CellNodeLoad, CellNodeStorage, CellState, CellStorage, ClosedBy,
-    NodeQuarantine, NodeReplacement, ReplaceStep, StampCell,
+    NodeQuarantine, NodeReplacement, ReplaceStep, StampCell, is_being_stamped, is_routed, is_routed_or_being_stamped,
+    state_name,
 };
 pub use dns::{DnsName, DnsPage};
 pub use fleet::{
@@ -52,11 +59,12 @@ pub use fleet::{
 };
 pub use moves::{AccountMove, KeptCopy, MoveOverview, MoveProgress, MoveRequest, MoveState, ProposedMove};
 pub use operations::{
-    AuditEntry, CreateSession, CreateToken, CreatedSession, CreatedToken, Operation, OperationKind, OperationState,
-    OperationStep, RecoveryStatus, Role, TokenInfo,
+    AuditEntry, CellNodeAddress, CreateSession, CreateToken, CreatedSession, CreatedToken, INTERNAL_CALLER, Operation,
+    OperationKind, OperationState, OperationStep, RecoveryStatus, Role, TokenInfo,
 };
 pub use settings::{
     ConfiguredValues, PastValues, RollBackSetting, SetSetting, Setting, SettingRollout, SettingTarget, UpdatedCell,
+    values_after_change,
 };
 pub use standbys::{AddStandby, Failover, FailoverRequest, SetRegions, Standby, StandbyState, SyncPoint};
 pub use status::{ControlPlaneStatus, MetricsTarget};

@@ -5,6 +5,7 @@ pub use bulkhead_model::api::access::Role;
 use bulkhead_model::{CellId, FleetId, Timestamp};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use std::net::SocketAddr;
 
 /// A long-running operation. It continues whether or not a client polls it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -144,3 +145,16 @@ pub struct RecoveryStatus {
     #[serde(rename = "publishes")]
     pub publishes_routes: bool,
 }
+
+/// The address of a cell's node, from which a recovery reads the cell's state.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+#[schemars(rename = "CellAt")]
+pub struct CellNodeAddress {
+    pub cell: CellId,
+    /// The node's admin address.
+    pub admin: SocketAddr,
+}
+
+/// The caller name for work that the control plane starts itself.
+pub const INTERNAL_CALLER: &str = "control-plane";

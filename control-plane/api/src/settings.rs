@@ -130,3 +130,26 @@ pub struct PastValues {
     #[serde(rename = "by")]
     pub author: String,
 }
+
+/// Returns the configured values after the value for `target` has been set to `new_value`, or removed if that is
+/// `None`.
+pub fn values_after_change(
+    mut configured: ConfiguredValues,
+    target: &SettingTarget,
+    new_value: Option<&SettingValue>,
+) -> ConfiguredValues {
+    let set_or_remove = |cells: &mut BTreeMap<CellId, SettingValue>, cell: &CellId| match new_value {
+        Some(setting_value) => drop(cells.insert(cell.clone(), setting_value.clone())),
+        None => drop(cells.remove(cell)),
+    };
+
+    match target {
+        SettingTarget::Fleet => configured.fleet = new_value.cloned(),
+        SettingTarget::OrderedCells(wave) => {
+            wave.iter().for_each(|cell| set_or_remove(&mut configured.wave_overrides, cell))
+        }
+        SettingTarget::Cell(cell) => set_or_remove(&mut configured.cell_overrides, cell),
+    }
+
+    configured
+}

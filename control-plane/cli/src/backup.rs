@@ -15,13 +15,13 @@ use super::{
 use crate::{
     account_names::AccountNames,
     endpoints::{accounts, backups},
+    limits::PROGRESS_POLL_INTERVAL,
     progress::{Progress, ProgressAmount},
 };
 use bulkhead_api::{
     AccountBackupStatus, BackupOverview, BackupRestore, BackupRestoreRequest, BackupScope, BackupTarget, RestoreKind,
-    StoredBackups,
+    StoredBackups, periods::parse_past_time,
 };
-use bulkhead_control_plane::{http::periods::parse_past_time, limits::RECONCILE_INTERVAL};
 use bulkhead_model::{
     AccountId, CellId,
     text::{format_bytes, format_count},
@@ -355,7 +355,7 @@ async fn start(api: &Connection, scope: &BackupScope, wait: WaitOption) -> Resul
         };
 
         progress.update("Backing up", progress_amount);
-        tokio::time::sleep(RECONCILE_INTERVAL).await;
+        tokio::time::sleep(PROGRESS_POLL_INTERVAL).await;
         overview = api.call(backups::OVERVIEW).await?;
         overview.accounts.retain(|backup| due_time_by_account.contains_key(&backup.account_id));
     }
@@ -383,7 +383,7 @@ async fn fetch_progress(api: &Connection, account: AccountId) -> ProgressAmount 
         .per_node_connections()
         .map(|(_, node)| Box::pin(async move { node.call(backups::PROGRESS.with_ids(&account)).await }))
         .collect();
-    match tokio::time::timeout(RECONCILE_INTERVAL, futures::future::select_ok(calls)).await {
+    match tokio::time::timeout(PROGRESS_POLL_INTERVAL, futures::future::select_ok(calls)).await {
         Ok(Ok((progress, _))) => ProgressAmount::Bytes { done: progress.copied_bytes, total: progress.total_bytes },
         Ok(Err(_)) | Err(_) => ProgressAmount::Unknown,
     }

@@ -6,11 +6,11 @@ use super::{
     output::{key_value_lines, render_table},
 };
 use crate::endpoints::hosts;
-use bulkhead_control_plane::{
-    hosts::rules::blueprint_proposal::{FitOptions, propose_blueprint},
-    provision::blueprints::{BUILT_IN, built_in},
+use bulkhead_hosting::{
+    blueprint_proposal::{FitOptions, propose_blueprint},
+    blueprints::{BUILT_IN, built_in},
+    files::to_toml,
 };
-use bulkhead_hosting::files::to_toml;
 use bulkhead_model::{
     Blueprint, CellId,
     blueprint::{NODES_PER_AZ_MAX, Redundancy},

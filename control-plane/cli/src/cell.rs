@@ -12,9 +12,8 @@ use super::{
 };
 use crate::endpoints::cells;
 use bulkhead_api::{Cell, CellState, CellStorage, Operation};
-use bulkhead_control_plane::http::endpoint::Endpoint;
 use bulkhead_hosting::protocol::node_name;
-use bulkhead_model::{AccountId, CellId};
+use bulkhead_model::{AccountId, CellId, api::typed_endpoint::Endpoint};
 use clap::Subcommand;
 use serde::Serialize;
 use std::path::PathBuf;

@@ -2,9 +2,11 @@
 //! copy of its index (the metadata database).
 
 use super::{CliError, Connection, Output, operation::WaitOption, output::format_time, prompt::TypedConfirmation};
-use crate::endpoints::{self, cell_recovery};
+use crate::{
+    endpoints::{self, cell_recovery},
+    limits::PROGRESS_POLL_INTERVAL,
+};
 use bulkhead_api::{CellRecovery, CellRecoveryPlan};
-use bulkhead_control_plane::limits::RECONCILE_INTERVAL;
 use bulkhead_model::{AccountId, CellId, NodeId};
 use bulkhead_service::env::Clock;
 use std::time::Duration;
@@ -60,7 +62,7 @@ pub async fn run(
         if clock.now() >= deadline {
             return Err(error_if_timed_out);
         }
-        clock.sleep_coarse(RECONCILE_INTERVAL).await;
+        clock.sleep_coarse(PROGRESS_POLL_INTERVAL).await;
     }
 }
 
@@ -81,7 +83,7 @@ async fn fetch_recovery_plan(
         match api.call(cell_recovery::SHOW.with_ids(&cell)).await {
             Ok(_) => return Ok(None),
             Err(error) if clock.now() >= deadline => return Err(error),
-            Err(_) => clock.sleep_coarse(RECONCILE_INTERVAL).await,
+            Err(_) => clock.sleep_coarse(PROGRESS_POLL_INTERVAL).await,
         }
     }
 }

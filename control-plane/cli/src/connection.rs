@@ -6,11 +6,9 @@ use crate::{
     limits::{API_RESPONSE_BYTES_MAX, DEFAULT_API_PORT},
     local_fleet::certificates,
     login::operator::OperatorSession,
+    server_code::loopback,
 };
-use bulkhead_api::Account;
-use bulkhead_control_plane::{
-    http::endpoint::ResolvedEndpoint, limits::CLI_REQUEST_TIMEOUT, provision::local::plan::loopback,
-};
+use bulkhead_api::{Account, limits::CLI_REQUEST_TIMEOUT};
 use bulkhead_hosting::{
     host_dir::{self, HostDir},
     process::ProcessManager,
@@ -24,6 +22,7 @@ use bulkhead_model::{
     api::{
         control_plane::{IDEMPOTENCY_KEY_HEADER, TlsCertificateInfo, long_request_timeout},
         error::{ApiError, UNAVAILABLE_CODE},
+        typed_endpoint::ResolvedEndpoint,
     },
 };
 use bulkhead_service::{
@@ -457,7 +456,7 @@ mod tests {
     use crate::endpoints::standbys;
     use axum::{Json, Router, routing::post};
     use bulkhead_api::AbandonedVersions;
-    use bulkhead_control_plane::http::endpoint::Endpoint;
+    use bulkhead_model::api::typed_endpoint::Endpoint;
     use bulkhead_service::{
         Env,
         http::{self as http_server, ListenerOptions},

@@ -6,7 +6,7 @@ use crate::{
     endpoints::accounts,
     output::{format_time, key_value_lines},
 };
-use bulkhead_control_plane::http::periods::parse_time;
+use bulkhead_api::periods::parse_time;
 use bulkhead_model::{
     AccessKeyId, Timestamp,
     api::custom_keys::{KeyOutcome, SavedKey, SecretAccessKey, SetKey},

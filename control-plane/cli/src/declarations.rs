@@ -9,7 +9,7 @@ use crate::{
     limits::SECRET_DIGEST_MEMORY_KIB,
 };
 use argon2::{Algorithm, Argon2, Block, Params, Version};
-use bulkhead_control_plane::limits::declarations::{ITEM_UPDATES_PER_REQUEST, REPORTED_DIFFERENCES_MAX};
+use bulkhead_api::limits::{ITEM_UPDATES_PER_REQUEST, REPORTED_DIFFERENCES_MAX};
 use bulkhead_model::{
     AccessKeyId, AccountId,
     api::{

@@ -6,8 +6,10 @@ mod prepare;
 
 use super::{CliError, Connection, GlobalOptions, Output, output::render_table, prompt::Confirmation};
 use crate::endpoints::cells;
-use bulkhead_api::CellNodeStorage;
-use bulkhead_control_plane::monitoring::rules::disks::{describe_repair_progress, describe_shard_disk_shortage};
+use bulkhead_api::{
+    CellNodeStorage,
+    health::{describe_repair_progress, describe_shard_disk_shortage},
+};
 use bulkhead_model::{
     CellId, NodeId,
     api::cell::{

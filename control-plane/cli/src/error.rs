@@ -1,8 +1,8 @@
 //! The errors of the command line. Each message gives the cause and what to do next.
 
-use crate::local_fleet::LocalFleetError;
-use bulkhead_control_plane::{
-    certificate_authority::RenewalError, provision::ProvisionError, recovery::snapshot::SnapshotError,
+use crate::{
+    local_fleet::LocalFleetError,
+    server_code::{ProvisionError, RenewalError, SnapshotError},
 };
 use bulkhead_hosting::{bootstrap::BootstrapError, process::ProcessError};
 use bulkhead_service::{client::ClientError, config::ConfigError, tls::TlsError};

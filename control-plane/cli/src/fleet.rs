@@ -6,8 +6,9 @@ use super::{
     output::{format_time, render_table},
 };
 use crate::endpoints::placement;
-use bulkhead_api::{BlueprintHeadroom, CellCertificate, CellState, DimensionUsage, FleetCell, FleetOverview};
-use bulkhead_control_plane::directory::rules::cell;
+use bulkhead_api::{
+    BlueprintHeadroom, CellCertificate, CellState, DimensionUsage, FleetCell, FleetOverview, state_name,
+};
 use bulkhead_model::api::control_plane::ResourceKind;
 use bulkhead_model::text::format_bytes;
 
@@ -110,7 +111,7 @@ fn format_amounts(usage: &DimensionUsage) -> String {
 /// Formats the cell's state as one word. A cell that cannot serve requests is shown as `DOWN`, whatever its recorded
 /// state.
 pub fn format_state(state: &CellState, down_reason: Option<&String>) -> String {
-    if down_reason.is_some() { "DOWN" } else { cell::state_name(state) }.to_owned()
+    if down_reason.is_some() { "DOWN" } else { state_name(state) }.to_owned()
 }
 
 /// Draws a bar such as `[####    |   ]`. `#` shows the used share of the capacity, and `|` the soft limit above which

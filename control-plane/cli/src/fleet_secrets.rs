@@ -1,7 +1,11 @@
 //! Creates the secrets and the CA of a new fleet in the data directory of its first host.
 
-use crate::{CliError, host::join, limits::INIT_CA_VALIDITY_DAYS};
-use bulkhead_control_plane::{certificate_authority, limits::hosts::TLS_CERTIFICATE_VALIDITY_DAYS, secrets};
+use crate::{
+    CliError,
+    host::join,
+    limits::INIT_CA_VALIDITY_DAYS,
+    server_code::{TLS_CERTIFICATE_VALIDITY_DAYS, certificate_authority, generate_token},
+};
 use bulkhead_hosting::{
     error::io_error_at,
     files::{write_atomically, write_if_missing},
@@ -36,7 +40,7 @@ pub fn create(host_dir: &HostDir, name: &HostName, address: IpAddr) -> Result<()
 
     let rng = Rng::from_os();
     for secret in FleetSecret::for_roles(HostRoles { control_plane: true, router: true }) {
-        write_if_missing(&host_dir.secret_file(*secret), || secrets::generate_token(&rng))?;
+        write_if_missing(&host_dir.secret_file(*secret), || generate_token(&rng))?;
     }
     issue_certificate(host_dir, name, address)
 }

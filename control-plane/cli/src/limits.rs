@@ -4,6 +4,8 @@ use std::time::Duration;
 
 /// Number of example names that a rewind preview shows for each kind of change.
 pub const REWIND_PREVIEW_EXAMPLES_MAX: u64 = 3;
+/// How often the CLI polls work that a controller of the control plane does in steps.
+pub const PROGRESS_POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// How often the CLI polls a running rewind.
 pub const REWIND_POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// How long the CLI waits by default for a recovery of the control plane, or for the replacement of one of its nodes.

@@ -12,11 +12,11 @@ use super::{
 use crate::{
     account_names::AccountNames,
     endpoints::{cells, moves},
-    limits::PROGRESS_LINE_INTERVAL,
+    limits::{PROGRESS_LINE_INTERVAL, PROGRESS_POLL_INTERVAL},
     progress::{Progress, ProgressAmount},
 };
 use bulkhead_api::{AccountMove, Cell, CellState, KeptCopy, MoveOverview, MoveRequest, MoveState, ProposedMove};
-use bulkhead_control_plane::limits::{POLL_INTERVAL, RECONCILE_INTERVAL};
+use bulkhead_hosting::limits::POLL_INTERVAL;
 use bulkhead_model::{
     CellId, Timestamp,
     text::{format_bytes, format_count, format_duration},
@@ -257,7 +257,7 @@ pub async fn drain(api: &Connection, cell: &CellId, wait: WaitOption) -> Result<
             &format!("Draining cell {cell}"),
             ProgressAmount::Accounts { done: moved_count, total: initial_account_count },
         );
-        tokio::time::sleep(RECONCILE_INTERVAL).await;
+        tokio::time::sleep(PROGRESS_POLL_INTERVAL).await;
         cell_status = api.call(cells::SHOW.with_ids(&cell)).await?;
 
         let overview = api.call(moves::LIST).await?;

@@ -2,8 +2,10 @@
 //! PID and command line. Only `replace` needs the control plane.
 
 use super::{CliError, GlobalOptions, Output, control_plane, output::render_table};
-use crate::local_fleet::LocalFleetError;
-use bulkhead_control_plane::{config::Config, provision::local::rollouts};
+use crate::{
+    local_fleet::LocalFleetError,
+    server_code::{Config, switch_or_roll_back},
+};
 use bulkhead_hosting::{
     bootstrap::BootstrapMode,
     endpoint_file,
@@ -132,15 +134,13 @@ impl Command {
             Self::Start { names, wait } => start(process_manager, names, Duration::from_secs(wait.into())).await,
             Self::Stop { names } => stop_processes(process_manager, names, StopMode::Graceful).await,
             Self::Kill { names } => stop_processes(process_manager, names, StopMode::Kill).await,
-            Self::Switch { run, name, to } => {
-                match rollouts::switch_or_roll_back(&run, &name, &to, &Clock::system()).await? {
-                    true => Ok(Output::message(format!("Restarted {name} with {}.", to.display()))),
-                    false => Err(CliError::Failed(format!(
-                        "{name} exited after starting with {} and was rolled back to its previous build",
-                        to.display()
-                    ))),
-                }
-            }
+            Self::Switch { run, name, to } => match switch_or_roll_back(&run, &name, &to, &Clock::system()).await? {
+                true => Ok(Output::message(format!("Restarted {name} with {}.", to.display()))),
+                false => Err(CliError::Failed(format!(
+                    "{name} exited after starting with {} and was rolled back to its previous build",
+                    to.display()
+                ))),
+            },
             // This arm is never reached: `lib.rs` handles `replace` itself, because it needs a connection to the
             // control plane.
             Self::Replace(_) => Ok(Output::message("Replacing a node requires the control plane.")),

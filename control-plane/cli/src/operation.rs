@@ -12,7 +12,7 @@ use crate::{
     progress::{Progress, ProgressAmount},
 };
 use bulkhead_api::{CellState, Operation, OperationKind, OperationState, OperationStep};
-use bulkhead_control_plane::limits::POLL_INTERVAL;
+use bulkhead_hosting::limits::POLL_INTERVAL;
 use bulkhead_model::{AccountId, text::format_duration};
 use bulkhead_service::env::Clock;
 use clap::{Args, Subcommand};

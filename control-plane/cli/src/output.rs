@@ -3,8 +3,9 @@
 use bulkhead_model::Timestamp;
 use serde::Serialize;
 use std::io;
-use time::{OffsetDateTime, format_description::well_known::Rfc3339};
 use unicode_width::UnicodeWidthStr as _;
+
+pub use bulkhead_api::dates::format_time;
 
 /// A command's result, as text and as JSON.
 #[derive(Debug, Clone)]
@@ -109,13 +110,6 @@ pub fn key_value_lines(pairs: &[(&str, String)]) -> String {
 /// Pads `text` to `width` terminal columns and adds the gap before the next column.
 fn pad_column(text: &str, width: usize) -> String {
     text.to_owned() + &" ".repeat(width.saturating_sub(text.width()) + 2)
-}
-
-/// Formats a time in RFC 3339, in UTC.
-pub fn format_time(timestamp: Timestamp) -> String {
-    let seconds = i64::try_from(timestamp.unix_seconds()).unwrap_or(i64::MAX);
-    let time = OffsetDateTime::from_unix_timestamp(seconds).ok().and_then(|time| time.format(&Rfc3339).ok());
-    time.unwrap_or_else(|| format!("{} ms", timestamp.0))
 }
 
 #[cfg(test)]

@@ -12,7 +12,7 @@ use super::{
     standby::AccountSelection,
 };
 use crate::{account_names::AccountNames, endpoints::rewind};
-use bulkhead_control_plane::limits::standbys::CONCURRENT_ACCOUNT_REQUESTS;
+use bulkhead_api::limits::CONCURRENT_ACCOUNT_REQUESTS;
 use bulkhead_model::{
     AccountId,
     api::cell::{PausedActions, PausedLifecycleRules, ResumePausedActions},

@@ -7,8 +7,7 @@ use crate::{
     output::render_table,
     prompt::TypedConfirmation,
 };
-use bulkhead_api::CreateUserKey;
-use bulkhead_control_plane::limits::ACCESS_KEYS_PER_ACCOUNT_MAX;
+use bulkhead_api::{CreateUserKey, limits::ACCESS_KEYS_PER_ACCOUNT_MAX};
 use bulkhead_model::{
     AccessKeyId, AccountId, Timestamp,
     api::{

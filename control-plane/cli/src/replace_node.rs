@@ -7,7 +7,7 @@ use crate::{
     progress::{Progress, ProgressAmount},
 };
 use bulkhead_api::{NodeReplacement, ReplaceStep};
-use bulkhead_control_plane::limits::POLL_INTERVAL;
+use bulkhead_hosting::limits::POLL_INTERVAL;
 use bulkhead_model::{CellId, NodeId, text::format_duration};
 use bulkhead_service::env::Clock;
 use clap::Args;

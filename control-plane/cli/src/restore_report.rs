@@ -4,10 +4,10 @@ use super::{CliError, Connection, Output, operation::WaitOption, output::format_
 use crate::{
     account_names::AccountNames,
     endpoints::{accounts, backups},
+    limits::PROGRESS_POLL_INTERVAL,
     progress::{Progress, ProgressAmount},
 };
 use bulkhead_api::{BackupRestore, RestoreKind};
-use bulkhead_control_plane::limits::RECONCILE_INTERVAL;
 use bulkhead_model::{
     AccountId, CellId,
     api::control_plane::AccountState,
@@ -30,7 +30,7 @@ pub async fn watch(
         let mut progress = Progress::start();
         while restore.finished_at.is_none() && clock.now() < deadline {
             show_progress(&mut progress, restore, &names);
-            tokio::time::sleep(RECONCILE_INTERVAL).await;
+            tokio::time::sleep(PROGRESS_POLL_INTERVAL).await;
             let latest_restore = api.call(backups::LAST_RESTORE.with_ids(&restore.account_id)).await?;
             if latest_restore.started_at != restore.started_at {
                 let account = restore.account_id;

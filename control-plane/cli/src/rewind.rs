@@ -16,7 +16,7 @@ use crate::{
     limits::{REWIND_POLL_INTERVAL, REWIND_PREVIEW_EXAMPLES_MAX},
     progress::{Progress, ProgressAmount},
 };
-use bulkhead_control_plane::http::periods::{format_with_millis, parse_past_time};
+use bulkhead_api::periods::{format_with_millis, parse_past_time};
 use bulkhead_model::{
     api::cell::{
         BeginRewind, BucketHistoryStatus, CancelRewind, PlannedChange, RewindCounts, RewindEffect, RewindPlan,

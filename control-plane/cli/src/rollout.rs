@@ -8,23 +8,19 @@ use super::{
     prompt::Confirmation,
 };
 use crate::{
-    endpoints::{hosts, operations, rollouts},
+    endpoints::{
+        hosts, operations,
+        rollouts::{self, RolloutStatus, StartRollout},
+    },
     limits::{DEFAULT_BAKE_REQUESTS, DEFAULT_BAKE_SECONDS},
     progress::{Progress, ProgressAmount},
 };
-use bulkhead_api::OperationStep;
-use bulkhead_control_plane::{
-    directory::record::rollout::{BuildRollout, RolloutCriteria, RolloutState, Wave},
-    provision::hosts::rules::standalone_rollout_reason,
-    rollouts::endpoints::{RolloutStatus, StartRollout},
+use bulkhead_api::{
+    OperationStep,
+    hosts::standalone_rollout_reason,
+    rollout::{BuildRollout, RolloutCriteria, RolloutState, Wave},
 };
-use bulkhead_hosting::{
-    builds::{self, BuildInfo},
-    cold_start,
-    error::io_error_at,
-    host_dir::HostDir,
-    limits::REPORT_POLL_INTERVAL,
-};
+use bulkhead_hosting::{builds, cold_start, error::io_error_at, host_dir::HostDir, limits::REPORT_POLL_INTERVAL};
 use bulkhead_model::upgrade_floor::FLOOR_RELEASE;
 use bulkhead_service::env::Clock;
 use clap::Subcommand;
@@ -170,7 +166,7 @@ pub async fn start(
 
     let path = find_executable(&host_dir, build)?;
     let too_old = || CliError::Failed(format!("{} is not `bulkhead`, or is too old for a rollout", path.display()));
-    let build_info = BuildInfo::query(&path).await?.ok_or_else(too_old)?;
+    let build_info = builds::query_info(&path).await?.ok_or_else(too_old)?;
     if initial_status.can_share_hosts && !cold_start::may_be_below_floor(&build_info.build) {
         check_agents(api, &host_dir).await?;
     }

@@ -7,7 +7,7 @@ use crate::{
     output::{format_time, render_table},
     progress::{Progress, ProgressAmount},
 };
-use bulkhead_control_plane::limits::POLL_INTERVAL;
+use bulkhead_hosting::limits::POLL_INTERVAL;
 use bulkhead_service::env::Clock;
 use clap::Subcommand;
 use std::time::Duration;

@@ -6,11 +6,10 @@ use super::{
     output::{format_time, key_value_lines, render_table},
 };
 use crate::endpoints::settings;
-use bulkhead_api::{RollBackSetting, SetSetting, Setting, SettingTarget};
-use bulkhead_control_plane::{
-    limits::{BAKE_SECONDS_DEFAULT, POLL_INTERVAL},
-    settings::rules::values_after_change,
+use bulkhead_api::{
+    RollBackSetting, SetSetting, Setting, SettingTarget, limits::BAKE_SECONDS_DEFAULT, values_after_change,
 };
+use bulkhead_hosting::limits::POLL_INTERVAL;
 use bulkhead_model::{
     CellId,
     settings::{PercentOverride, SettingValue, Value},

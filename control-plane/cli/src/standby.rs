@@ -12,12 +12,13 @@ use super::{
 use crate::{
     account_names::AccountNames,
     endpoints::{accounts, cells, recovery, standbys},
+    limits::PROGRESS_POLL_INTERVAL,
     progress::{Progress, ProgressAmount},
 };
 use bulkhead_api::{
     AccountMove, AddStandby, Cell, CellState, FailoverRequest, MoveState, SetRegions, Standby, StandbyState,
+    limits::CONCURRENT_ACCOUNT_REQUESTS,
 };
-use bulkhead_control_plane::limits::{RECONCILE_INTERVAL, standbys::CONCURRENT_ACCOUNT_REQUESTS};
 use bulkhead_model::{
     AccountId, CellId,
     text::{format_count, format_duration},
@@ -216,7 +217,7 @@ async fn add(
             "Copying to standbys",
             ProgressAmount::Accounts { done: total.saturating_sub(copying_count), total },
         );
-        tokio::time::sleep(RECONCILE_INTERVAL).await;
+        tokio::time::sleep(PROGRESS_POLL_INTERVAL).await;
     }
 }
 

@@ -158,7 +158,7 @@ async fn fetch_usage_of_all_accounts(
             .call(cells::LIST)
             .await?
             .into_iter()
-            .filter(|cell| bulkhead_control_plane::directory::rules::cell::is_routed(&cell.state))
+            .filter(|cell| bulkhead_api::is_routed(&cell.state))
             .map(|cell| cell.cell)
             .collect(),
     };

@@ -5,7 +5,7 @@ use super::{
     output::{format_time, render_table},
     prompt::Confirmation,
 };
-use bulkhead_control_plane::transfers::workers::endpoints::{self, Worker};
+use crate::endpoints::workers::{self, Worker};
 use clap::Subcommand;
 
 #[derive(Debug, Subcommand)]
@@ -29,7 +29,7 @@ impl Command {
     pub async fn run(self, api: &Connection) -> Result<Output, CliError> {
         match self {
             Self::List => {
-                let workers = api.call(endpoints::LIST).await?;
+                let workers = api.call(workers::LIST).await?;
                 let format_row = |worker: &Worker| {
                     let state = worker
                         .down_since
@@ -51,7 +51,7 @@ impl Command {
             }
             Self::Remove { name, yes: confirmation } => {
                 confirmation.confirm(&format!("This removes worker {name} from the fleet."))?;
-                api.call(endpoints::REMOVE.with_ids(&name)).await?;
+                api.call(workers::REMOVE.with_ids(&name)).await?;
                 Ok(Output::message(format!("Removed worker {name}.")))
             }
         }

@@ -3,16 +3,14 @@
 //! Such a node does not start unless the operator has chosen a bootstrap mode. Missing data usually means an unmounted
 //! volume, and starting with an empty database could give the existing fleet's bucket names to other accounts.
 
-#![allow(clippy::disallowed_methods, reason = "the `JsonSchema` derive generates calls to `unwrap`")]
-
 use crate::files::{create_private_dir, write_atomically};
-use bulkhead_model::CellId;
 use serde::{Deserialize, Serialize};
 use std::{
     fs, io,
-    net::SocketAddr,
     path::{Path, PathBuf},
 };
+
+pub use bulkhead_api::CellNodeAddress;
 
 /// How a node initializes its database. The mode is saved as a file in the node's data directory until the database
 /// exists.
@@ -30,16 +28,6 @@ pub enum BootstrapMode {
     /// must be listed in `nodes`.
     #[serde(rename = "cells")]
     FromCells { nodes: Vec<CellNodeAddress> },
-}
-
-/// The address of a cell's node, from which a recovery reads the cell's state.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
-#[serde(deny_unknown_fields)]
-#[schemars(rename = "CellAt")]
-pub struct CellNodeAddress {
-    pub cell: CellId,
-    /// The node's admin address.
-    pub admin: SocketAddr,
 }
 
 /// An error in checking or saving a node's bootstrap mode.

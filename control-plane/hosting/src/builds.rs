@@ -1,8 +1,6 @@
 //! The builds (compiled versions of the program) that are installed on a host. Each has its own directory, which
 //! upgrades of the agent or the package do not change.
 
-#![allow(clippy::disallowed_methods, reason = "the `JsonSchema` derive generates calls to `unwrap`")]
-
 use crate::{
     error::{HostError, io_error_at},
     host_dir::{self, HostDir},
@@ -11,15 +9,14 @@ use crate::{
 };
 use bulkhead_model::upgrade_floor::{DIRECTORY_FORMAT_FLOOR, INDEX_FORMAT_FLOOR};
 use bulkhead_service::{build, durable, durable_dir};
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
 use std::{
-    fmt,
     fs::{self, File},
     io,
     os::unix::fs::{OpenOptionsExt as _, symlink},
     path::{Path, PathBuf},
 };
+
+pub use bulkhead_api::rollout::{BuildInfo, FormatRange};
 
 const PROGRAM_NAMES: [&str; 6] = [
     "bulkhead-cell",
@@ -30,80 +27,33 @@ const PROGRAM_NAMES: [&str; 6] = [
     "bulkhead-loadtest",
 ];
 
-/// A program's build id, and the storage formats that it can read for a cell's index and for the control plane's
-/// directory. Printed by `bulkhead about`.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[schemars(rename = "About")]
-pub struct BuildInfo {
-    pub build: String,
-    #[serde(rename = "index")]
-    pub index_formats: FormatRange,
-    #[serde(rename = "directory")]
-    pub directory_formats: FormatRange,
-}
-
-/// The range of format versions at which a build can join a running fleet. It opens older data only in a
-/// [cold start](crate::cold_start).
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[schemars(rename = "Formats")]
-pub struct FormatRange {
-    pub oldest: u8,
-    pub newest: u8,
-}
-
-impl FormatRange {
-    /// Returns whether the build supports a newer format than `stored_format`, the format in which the data is
-    /// currently stored.
-    ///
-    /// # Errors
-    /// Fails if the build cannot read `stored_format`, because it is too old or because an intermediate upgrade was
-    /// skipped.
-    pub fn supports_newer_format_than(self, stored_format: u8) -> Result<bool, String> {
-        let Self { oldest, newest } = self;
-        let advice = match stored_format {
-            _ if stored_format > newest => "choose a newer build",
-            _ if stored_format < oldest => "first roll out and finish a build that reads both",
-            _ => return Ok(newest > stored_format),
-        };
-        Err(format!("writes format {stored_format}, but the build reads {oldest} to {newest}; {advice}"))
+/// Describes the running program.
+pub fn current_info(newest_index_format: u8, newest_directory_format: u8) -> BuildInfo {
+    BuildInfo {
+        build: build::current_build().into(),
+        index_formats: FormatRange { oldest: INDEX_FORMAT_FLOOR, newest: newest_index_format },
+        directory_formats: FormatRange { oldest: DIRECTORY_FORMAT_FLOOR, newest: newest_directory_format },
     }
 }
 
-impl BuildInfo {
-    /// Describes the running program.
-    pub fn current(newest_index_format: u8, newest_directory_format: u8) -> Self {
-        Self {
-            build: build::current_build().into(),
-            index_formats: FormatRange { oldest: INDEX_FORMAT_FLOOR, newest: newest_index_format },
-            directory_formats: FormatRange { oldest: DIRECTORY_FORMAT_FLOOR, newest: newest_directory_format },
-        }
+/// Runs `program` as `bulkhead about` and parses its output. Returns `None` if the program lacks that command.
+///
+/// # Errors
+/// Fails if the program cannot be run on this machine, or prints something else.
+pub async fn query_info(program: &Path) -> Result<Option<BuildInfo>, HostError> {
+    const USAGE_ERROR_STATUS: i32 = 2;
+
+    let mut command = tokio::process::Command::new(program);
+    command.arg0("bulkhead").arg("about").stdin(std::process::Stdio::null()).kill_on_drop(true);
+    let output = tokio::time::timeout(CONFIG_CHECK_TIMEOUT, command.output()).await;
+    let output = output.map_err(io::Error::other).flatten().map_err(io_error_at(program))?;
+    if output.status.code() == Some(USAGE_ERROR_STATUS) {
+        return Ok(None);
     }
 
-    /// Runs `program` as `bulkhead about` and parses its output. Returns `None` if the program lacks that command.
-    ///
-    /// # Errors
-    /// Fails if the program cannot be run on this machine, or prints something else.
-    pub async fn query(program: &Path) -> Result<Option<Self>, HostError> {
-        const USAGE_ERROR_STATUS: i32 = 2;
-
-        let mut command = tokio::process::Command::new(program);
-        command.arg0("bulkhead").arg("about").stdin(std::process::Stdio::null()).kill_on_drop(true);
-        let output = tokio::time::timeout(CONFIG_CHECK_TIMEOUT, command.output()).await;
-        let output = output.map_err(io::Error::other).flatten().map_err(io_error_at(program))?;
-        if output.status.code() == Some(USAGE_ERROR_STATUS) {
-            return Ok(None);
-        }
-
-        let reason = "the program does not report which formats it reads; it is not `bulkhead`, or cannot run here";
-        serde_json::from_slice(&output.stdout)
-            .map_err(|_| HostError::InvalidFile { file: program.into(), reason: reason.into() })
-    }
-}
-
-impl fmt::Display for BuildInfo {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&serde_json::to_string(self).map_err(|_| fmt::Error)?)
-    }
+    let reason = "the program does not report which formats it reads; it is not `bulkhead`, or cannot run here";
+    serde_json::from_slice(&output.stdout)
+        .map_err(|_| HostError::InvalidFile { file: program.into(), reason: reason.into() })
 }
 
 /// Checks that `build` is a valid build name, which also ensures that it is not a path.

@@ -5,7 +5,7 @@
 //! the running program takes their place.
 
 use crate::{
-    builds::{self, BuildInfo},
+    builds,
     error::{HostError, io_error_at},
     host_dir::HostDir,
     process_record::ProcessRecord,
@@ -33,7 +33,7 @@ pub async fn is_below_floor(host_dir: &HostDir, build: &str) -> Result<bool, Hos
         return Ok(false);
     }
 
-    let info = BuildInfo::query(&builds::dir(host_dir, build)?.join("bulkhead")).await?;
+    let info = builds::query_info(&builds::dir(host_dir, build)?.join("bulkhead")).await?;
     Ok(info.is_none_or(|info| {
         info.index_formats.newest < INDEX_FORMAT_FLOOR || info.directory_formats.newest < DIRECTORY_FORMAT_FLOOR
     }))

@@ -1,99 +1,33 @@
-//! The configuration that all hosts of a fleet share. `bulkhead apply` sets it, and the control plane distributes it.
+//! Stores the configuration that all hosts of a fleet share in a host's data directory.
 
-#![allow(clippy::disallowed_methods, reason = "the `JsonSchema` derive generates calls to `unwrap`")]
-
-use crate::{error::HostError, files::to_toml, host_dir, protocol::Secret};
-use bulkhead_model::Timestamp;
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
-use std::{collections::BTreeMap, path::Path};
+use crate::{error::HostError, files::to_toml, host_dir};
+use bulkhead_service::secret_file::SecretFile;
+use sha2::{Digest as _, Sha256};
+use std::path::Path;
 use toml::{Table, Value};
+
+pub use bulkhead_api::hosts::config::{DistributedConfig, HostConfig, HostFile, OVERRIDE_FILES, Recipients};
 
 /// The folder in a host's data directory that receives the overrides and files.
 pub const DIR_NAME: &str = "fleet.d";
-/// The names of the override files, both in [`DIR_NAME`] and in `host.d`.
-pub const OVERRIDE_FILES: [&str; 5] =
-    ["router.toml", "cell.toml", "endpoint.toml", "worker.toml", "control-plane.toml"];
+/// The file in [`DIR_NAME`] that holds the configuration as the host received it.
+const RECEIVED_FILE_NAME: &str = ".received.json";
 
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct HostConfig {
-    /// The TOML text of each override file, by its name. A host's own file in `host.d` takes precedence.
-    pub overrides: BTreeMap<String, String>,
-    /// Certificates, keys and other files to which the overrides or the backup target refer, by name.
-    pub files: BTreeMap<String, HostFile>,
+/// # Errors
+/// Fails if the file cannot be read or written. The same applies to [`save_received`].
+pub fn load_received(dir: &Path) -> Result<Option<DistributedConfig>, HostError> {
+    host_dir::read_json(&dir.join(RECEIVED_FILE_NAME))
 }
 
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct HostFile {
-    pub content: Secret,
-    pub recipients: Recipients,
+pub fn save_received(dir: &Path, config: &DistributedConfig) -> Result<(), HostError> {
+    host_dir::write_json(&dir.join(RECEIVED_FILE_NAME), config)
 }
 
-/// The hosts that receive a file.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "kebab-case")]
-pub enum Recipients {
-    AllHosts,
-    Routers,
-    /// The hosts that run a transfer worker, which include those of the control plane.
-    Workers,
-    ControlPlane,
-}
-
-/// The part of the configuration that one host receives.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct DistributedConfig {
-    /// A host ignores a configuration that is older than its own, because the directory may have gone back in time.
-    pub changed_at: Timestamp,
-    pub config: HostConfig,
-}
-
-impl DistributedConfig {
-    /// The file in [`DIR_NAME`] that holds the configuration as the host received it.
-    const FILE_NAME: &str = ".received.json";
-
-    /// # Errors
-    /// Fails if the file cannot be read or written. The same applies to `save`.
-    pub fn load(dir: &Path) -> Result<Option<Self>, HostError> {
-        host_dir::read_json(&dir.join(Self::FILE_NAME))
-    }
-
-    pub fn save(&self, dir: &Path) -> Result<(), HostError> {
-        host_dir::write_json(&dir.join(Self::FILE_NAME), self)
-    }
-}
-
-impl HostConfig {
-    /// Adds the files of `older` that this configuration lacks, because one of them may be a backup key.
-    pub fn keep_files_of(&mut self, older: &Self) {
-        for (name, file) in &older.files {
-            self.files.entry(name.clone()).or_insert_with(|| file.clone());
-        }
-    }
-
-    /// Checks the names and the syntax of the overrides and files.
-    ///
-    /// # Errors
-    /// Fails with a description of the first problem.
-    pub fn validate(&self) -> Result<(), String> {
-        for (name, text) in &self.overrides {
-            if !OVERRIDE_FILES.contains(&name.as_str()) {
-                return Err(format!("{name:?} is not an override file; expected one of {}", OVERRIDE_FILES.join(", ")));
-            }
-            text.parse::<toml::Table>().map_err(|error| format!("{name} is not valid: {error}"))?;
-        }
-
-        let is_valid_name = |name: &str| {
-            name.len() <= 100
-                && name.starts_with(|first: char| first.is_ascii_alphanumeric())
-                && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b".-_".contains(&byte))
-                && !OVERRIDE_FILES.contains(&name)
-        };
-        match self.files.keys().find(|name| !is_valid_name(name)) {
-            Some(name) => Err(format!("{name:?} cannot be the name of a file; use letters, digits, dots and dashes")),
-            None => Ok(()),
-        }
-    }
+/// Returns `None` unless the file is a list of keys. Each rotation has added a line at its start.
+pub fn earlier_key_digests(file: &HostFile) -> Option<Vec<String>> {
+    let keys = SecretFile::parse(&file.content.0).ok().filter(|keys| keys.keys().is_ok() && keys.accepted.len() > 1)?;
+    let digest = |start| hex::encode(Sha256::digest(keys.accepted[start..].join("\n").to_ascii_lowercase()));
+    Some((1..keys.accepted.len()).map(digest).collect())
 }
 
 /// Changes a path in another machine's data directory to that of this machine's copy of the file, and returns whether
@@ -139,6 +73,7 @@ pub fn with_local_paths(text: &str, files_dir: &Path) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::protocol::Secret;
     use std::fs;
 
     #[test]

@@ -6,7 +6,7 @@
 //! until it calls `exec`. If the parent is killed before it records the PID, the next holder of the lock finds the
 //! child by its command line.
 
-use super::process_record::{ProcessInstance, ProcessRecord, ProcessRole};
+use super::process_record::{self, ProcessInstance, ProcessRecord, ProcessRole};
 use crate::limits::{POLL_INTERVAL, PROCESS_STOP_TIMEOUT};
 use bulkhead_model::{Az, CellId, NodeId};
 use bulkhead_service::{durable, env::Clock, fail_point::FailPoint};
@@ -232,7 +232,7 @@ impl ProcessManager {
             let _lock = self.lock()?;
             let record = self.get(name)?;
             let stopped_instance =
-                record.instance.clone().filter(ProcessInstance::is_alive).or(record.last_stopped_instance);
+                record.instance.clone().filter(process_record::is_alive).or(record.last_stopped_instance);
             let record =
                 ProcessRecord { is_stopped_by_operator: true, last_stopped_instance: stopped_instance, ..record };
             self.save(&record)?;
@@ -334,7 +334,7 @@ fn read_record(file: &Path) -> Result<Option<ProcessRecord>, ProcessError> {
 
     let record: ProcessRecord =
         serde_json::from_str(&text).map_err(|reason| ProcessError::Malformed { file: file.to_owned(), reason })?;
-    let instance = record.instance.or_else(|| ProcessInstance::find_by_command_line(&record.argv, &record.log_file));
+    let instance = record.instance.or_else(|| process_record::find_by_command_line(&record.argv, &record.log_file));
     Ok(Some(ProcessRecord { instance, ..record }))
 }
 
@@ -362,7 +362,7 @@ fn spawn(spec: &ProcessSpec, mode: LaunchMode) -> Result<Option<ProcessInstance>
     }
 
     let child = command.stdin(Stdio::null()).spawn().map_err(start_error)?;
-    Ok(child.id().and_then(ProcessInstance::from_child_pid))
+    Ok(child.id().and_then(process_record::instance_of_child))
 }
 
 /// The variable that sets the number of tokio worker threads in each process. It is inherited if set; otherwise

@@ -6,8 +6,6 @@
 //! The file is written before the process starts. If it has no instance yet, the parent is still starting the process,
 //! or the parent was killed first. The process is then identified by its command line and its log file.
 
-#![allow(clippy::disallowed_methods, reason = "the `JsonSchema` derive generates calls to `unwrap`")]
-
 use super::process::ProcessError;
 use crate::{builds, protocol::RunningProcess};
 use bulkhead_model::{Az, CellId, NodeId};
@@ -16,7 +14,6 @@ use rustix::{
     io::Errno,
     process::{Pid, Signal, kill_process},
 };
-use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::{
     collections::BTreeMap,
@@ -24,6 +21,8 @@ use std::{
     net::SocketAddr,
     path::{Path, PathBuf},
 };
+
+pub use crate::protocol::ProcessInstance;
 
 /// The kind of a process. `bulkhead node list` lists processes, and `dev down` stops them, in the order of these
 /// variants.
@@ -65,65 +64,51 @@ pub struct ProcessRecord {
     pub last_stopped_instance: Option<ProcessInstance>,
 }
 
-/// Identifies one execution of a process, even if its PID is later reused.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[schemars(rename = "Instance")]
-pub struct ProcessInstance {
-    pub pid: u32,
-    /// Clock ticks from boot to its start (`/proc/<pid>/stat`, field 22).
-    pub start_ticks: u64,
-    /// The id of the boot in which the process started.
-    #[serde(rename = "boot")]
-    pub boot_id: String,
+/// Returns the process that currently has `pid`. Returns `None` if there is none, if it has exited but is not
+/// reaped yet, or if `/proc` cannot be read.
+pub fn instance_of_pid(pid: u32) -> Option<ProcessInstance> {
+    read_instance(Path::new("/proc"), pid).ok()?
 }
 
-impl ProcessInstance {
-    /// Returns the process that currently has `pid`. Returns `None` if there is none, if it has exited but is not
-    /// reaped yet, or if `/proc` cannot be read.
-    pub fn from_pid(pid: u32) -> Option<Self> {
-        Self::read(Path::new("/proc"), pid).ok()?
-    }
+/// Identifies a process that was just started. If it has already exited, returns a placeholder that matches no
+/// process, so that callers can still count the exit.
+pub fn instance_of_child(pid: u32) -> Option<ProcessInstance> {
+    let exited_placeholder = ProcessInstance { pid, start_ticks: 0, boot_id: String::new() };
+    Some(read_instance(Path::new("/proc"), pid).ok()?.unwrap_or(exited_placeholder))
+}
 
-    /// Identifies a process that was just started. If it has already exited, returns a placeholder that matches no
-    /// process, so that callers can still count the exit.
-    pub fn from_child_pid(pid: u32) -> Option<Self> {
-        let exited_placeholder = Self { pid, start_ticks: 0, boot_id: String::new() };
-        Some(Self::read(Path::new("/proc"), pid).ok()?.unwrap_or(exited_placeholder))
-    }
+fn read_instance(proc_dir: &Path, pid: u32) -> io::Result<Option<ProcessInstance>> {
+    let stat = match fs::read_to_string(proc_dir.join(format!("{pid}/stat"))) {
+        Err(error) if matches!(Errno::from_io_error(&error), Some(Errno::NOENT | Errno::SRCH)) => return Ok(None),
+        stat => stat?,
+    };
+    let boot_id = fs::read_to_string(proc_dir.join("sys/kernel/random/boot_id"))?.trim().to_owned();
+    let thread_count = || fs::read_dir(proc_dir.join(format!("{pid}/task"))).map_or(0, Iterator::count);
+    Ok(start_ticks_unless_exited(&stat, thread_count).map(|start_ticks| ProcessInstance { pid, start_ticks, boot_id }))
+}
 
-    fn read(proc_dir: &Path, pid: u32) -> io::Result<Option<Self>> {
-        let stat = match fs::read_to_string(proc_dir.join(format!("{pid}/stat"))) {
-            Err(error) if matches!(Errno::from_io_error(&error), Some(Errno::NOENT | Errno::SRCH)) => return Ok(None),
-            stat => stat?,
-        };
-        let boot_id = fs::read_to_string(proc_dir.join("sys/kernel/random/boot_id"))?.trim().to_owned();
-        let thread_count = || fs::read_dir(proc_dir.join(format!("{pid}/task"))).map_or(0, Iterator::count);
-        Ok(start_ticks_unless_exited(&stat, thread_count).map(|start_ticks| Self { pid, start_ticks, boot_id }))
-    }
+/// The process with this command line whose output goes to `log`, if there is one.
+pub fn find_by_command_line(argv: &[String], log: &Path) -> Option<ProcessInstance> {
+    let log = fs::canonicalize(log).ok()?;
+    let pids = fs::read_dir("/proc").ok()?.flatten().filter_map(|entry| entry.file_name().to_str()?.parse().ok());
+    let is_match = |pid: &u32| {
+        let command_line = fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
+        let arguments = command_line.strip_suffix(&[0]).unwrap_or_default().split(|byte| *byte == 0);
+        arguments.eq(argv.iter().map(String::as_bytes))
+            && fs::read_link(format!("/proc/{pid}/fd/1")).is_ok_and(|output| output == log)
+    };
 
-    /// The process with this command line whose output goes to `log`, if there is one.
-    pub fn find_by_command_line(argv: &[String], log: &Path) -> Option<Self> {
-        let log = fs::canonicalize(log).ok()?;
-        let pids = fs::read_dir("/proc").ok()?.flatten().filter_map(|entry| entry.file_name().to_str()?.parse().ok());
-        let is_match = |pid: &u32| {
-            let command_line = fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
-            let arguments = command_line.strip_suffix(&[0]).unwrap_or_default().split(|byte| *byte == 0);
-            arguments.eq(argv.iter().map(String::as_bytes))
-                && fs::read_link(format!("/proc/{pid}/fd/1")).is_ok_and(|output| output == log)
-        };
+    pids.filter(is_match).find_map(instance_of_pid)
+}
 
-        pids.filter(is_match).find_map(Self::from_pid)
-    }
+/// Whether the process is still running, and its pid was not reused. If that is unknown, the process counts as
+/// running, so that it is not started again and its files are not deleted.
+pub fn is_alive(instance: &ProcessInstance) -> bool {
+    may_be_running(instance, Path::new("/proc"))
+}
 
-    /// Whether this process is still running, and its pid was not reused. If that is unknown, the process counts as
-    /// running, so that it is not started again and its files are not deleted.
-    pub fn is_alive(&self) -> bool {
-        self.may_be_running(Path::new("/proc"))
-    }
-
-    fn may_be_running(&self, proc_dir: &Path) -> bool {
-        Self::read(proc_dir, self.pid).map_or(true, |current| current.as_ref() == Some(self))
-    }
+fn may_be_running(instance: &ProcessInstance, proc_dir: &Path) -> bool {
+    read_instance(proc_dir, instance.pid).map_or(true, |current| current.as_ref() == Some(instance))
 }
 
 impl ProcessRecord {
@@ -166,12 +151,12 @@ impl ProcessRecord {
         let kibibytes =
             status.lines().find_map(|line| line.strip_prefix("RssAnon:")?.strip_suffix("kB")?.trim().parse().ok());
         let memory_bytes = kibibytes.unwrap_or(0_u64) << 10;
-        instance.is_alive().then_some(RunningProcess { build, instance, memory_bytes })
+        is_alive(&instance).then_some(RunningProcess { build, instance, memory_bytes })
     }
 
     /// Whether the process still runs.
     pub fn is_alive(&self) -> bool {
-        self.instance.as_ref().is_some_and(ProcessInstance::is_alive)
+        self.instance.as_ref().is_some_and(is_alive)
     }
 
     /// Sends a signal, but only if the process is certainly still running.
@@ -179,10 +164,8 @@ impl ProcessRecord {
     /// # Errors
     /// Fails if the operating system rejects the signal.
     pub fn send_signal(&self, signal: Signal) -> Result<(), ProcessError> {
-        let live_instance = self
-            .instance
-            .as_ref()
-            .filter(|instance| ProcessInstance::from_pid(instance.pid).as_ref() == Some(instance));
+        let live_instance =
+            self.instance.as_ref().filter(|instance| instance_of_pid(instance.pid).as_ref() == Some(instance));
         match live_instance.and_then(|instance| i32::try_from(instance.pid).ok()).and_then(Pid::from_raw) {
             Some(pid) => match kill_process(pid, signal) {
                 // The process exited after the check above.
@@ -242,26 +225,26 @@ mod tests {
 
     #[test]
     fn reused_pid_is_not_mistaken_for_the_process() {
-        let instance = ProcessInstance::from_pid(std::process::id()).expect("this process runs");
-        assert!(instance.is_alive());
+        let instance = instance_of_pid(std::process::id()).expect("this process runs");
+        assert!(is_alive(&instance));
         let stale_instance = ProcessInstance { start_ticks: instance.start_ticks - 1, ..instance.clone() };
         let before_reboot = ProcessInstance { boot_id: "another".into(), ..instance };
-        assert!(!stale_instance.is_alive() && !before_reboot.is_alive());
+        assert!(!is_alive(&stale_instance) && !is_alive(&before_reboot));
     }
 
     #[test]
     fn child_that_has_already_exited_is_still_recorded() {
-        let exited_instance = ProcessInstance::from_child_pid(u32::MAX)
+        let exited_instance = instance_of_child(u32::MAX)
             .expect("an exited child must still have an instance, so that its exit is counted");
-        assert!(!exited_instance.is_alive());
+        assert!(!is_alive(&exited_instance));
     }
 
     #[test]
     fn process_with_unreadable_state_counts_as_running() {
         let proc_dir = tempfile::tempdir().expect("a directory");
-        let instance = ProcessInstance::from_pid(std::process::id()).expect("runs");
-        assert!(!instance.may_be_running(proc_dir.path()));
+        let instance = instance_of_pid(std::process::id()).expect("runs");
+        assert!(!may_be_running(&instance, proc_dir.path()));
         fs::create_dir_all(proc_dir.path().join(format!("{}/stat", instance.pid))).expect("writable");
-        assert!(instance.may_be_running(proc_dir.path()));
+        assert!(may_be_running(&instance, proc_dir.path()));
     }
 }

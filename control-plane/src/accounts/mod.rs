@@ -4,7 +4,8 @@ pub mod api;
 pub mod apply;
 pub mod command;
 pub mod controller;
-pub mod endpoints;
 pub mod plan;
 mod read;
 pub mod record;
+
+pub use bulkhead_api::endpoints::accounts as endpoints;

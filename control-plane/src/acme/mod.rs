@@ -4,6 +4,7 @@
 pub mod api;
 pub mod apply;
 pub mod command;
-pub mod endpoints;
 pub mod read;
 pub mod record;
+
+pub use bulkhead_api::endpoints::acme as endpoints;

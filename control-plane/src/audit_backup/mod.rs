@@ -5,7 +5,6 @@
 
 pub mod api;
 pub mod controller;
-pub mod endpoints;
 mod record;
 pub mod rules;
 #[cfg(test)]
@@ -13,3 +12,5 @@ mod tests;
 
 /// The name of the job that writes the files.
 pub const JOB_NAME: &str = "audit log backup";
+
+pub use bulkhead_api::endpoints::audit_backup as endpoints;

@@ -3,5 +3,6 @@
 pub mod api;
 pub mod apply;
 pub mod controller;
-pub mod endpoints;
 pub mod rules;
+
+pub use bulkhead_api::endpoints::buckets as endpoints;

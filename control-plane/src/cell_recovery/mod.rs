@@ -9,5 +9,6 @@ pub mod api;
 pub mod apply;
 pub mod command;
 pub mod controller;
-pub mod endpoints;
 mod plan;
+
+pub use bulkhead_api::endpoints::cell_recovery as endpoints;

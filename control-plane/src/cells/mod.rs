@@ -3,6 +3,7 @@
 pub mod api;
 pub mod apply;
 pub mod controller;
-pub mod endpoints;
 pub mod plan;
 pub mod rules;
+
+pub use bulkhead_api::endpoints::cells as endpoints;

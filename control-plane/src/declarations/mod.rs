@@ -4,8 +4,9 @@
 pub mod api;
 pub mod apply;
 pub mod command;
-pub mod endpoints;
 pub mod read;
 pub mod record;
 #[cfg(test)]
 mod tests;
+
+pub use bulkhead_api::endpoints::declarations as endpoints;

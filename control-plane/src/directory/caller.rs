@@ -2,8 +2,8 @@
 
 use bulkhead_api::Role;
 
-/// The caller name for work that the control plane starts itself.
-pub const INTERNAL_CALLER: &str = "control-plane";
+pub use bulkhead_api::INTERNAL_CALLER;
+
 /// The caller name for the admin token that is set in the control plane's configuration.
 pub const INITIAL_TOKEN_NAME: &str = "admin";
 /// The start of the caller name of a person whom single sign-on identifies only by the `sub` claim.

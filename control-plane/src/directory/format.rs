@@ -17,7 +17,6 @@ use super::{
         generation::VersionGeneration,
         hosts::{HostRecord, RemovedHost},
         moves::{CopyRecord, Drain, FailoverRecord, MoveRecord},
-        rollout::{BuildProofs, BuildRollout},
         setting::SettingsVersion,
     },
 };
@@ -109,9 +108,7 @@ records! {
     Drain => "drain";
     V10;
     HostRecord => "host",
-    RemovedHost => "removed host",
-    BuildRollout => "rollout",
-    BuildProofs => "proofs of builds";
+    RemovedHost => "removed host";
     V11;
     FailoverRecord => "failover",
     BackupConfig => "plan of backups";

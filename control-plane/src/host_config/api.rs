@@ -14,7 +14,7 @@ use crate::{
     provision::hosts::HostProvisioner,
 };
 use axum::{Json, extract::State};
-use bulkhead_hosting::host_config::{DIR_NAME, DistributedConfig, with_local_paths};
+use bulkhead_hosting::host_config::{DIR_NAME, DistributedConfig, earlier_key_digests, with_local_paths};
 use bulkhead_model::text::format_bytes;
 use std::sync::Arc;
 
@@ -54,7 +54,7 @@ async fn show(State(cx): State<Context>) -> ApiResult<HostConfigSummary> {
         earlier_key_digests: config
             .files
             .iter()
-            .filter_map(|(name, file)| Some((name.clone(), endpoints::earlier_key_digests(file)?)))
+            .filter_map(|(name, file)| Some((name.clone(), earlier_key_digests(file)?)))
             .collect(),
         file_digests: config.files.iter().map(|(name, file)| (name.clone(), file_digest(file))).collect(),
         overrides: overrides.collect(),

@@ -2,4 +2,5 @@
 
 pub mod api;
 pub mod apply;
-pub mod endpoints;
+
+pub use bulkhead_api::endpoints::host_config as endpoints;

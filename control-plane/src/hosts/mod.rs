@@ -4,8 +4,9 @@
 pub(crate) mod api;
 pub mod apply;
 pub mod controller;
-pub mod endpoints;
 pub mod plan;
 mod read;
 pub mod record;
 pub mod rules;
+
+pub use bulkhead_api::endpoints::hosts as endpoints;

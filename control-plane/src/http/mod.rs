@@ -8,8 +8,8 @@ pub mod extract;
 mod idempotency;
 pub mod machines;
 pub mod openapi;
-pub mod periods;
 pub mod routes;
 pub mod sessions;
 
+pub use bulkhead_api::periods;
 pub use bulkhead_model::api::typed_endpoint as endpoint;

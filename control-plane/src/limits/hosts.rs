@@ -3,8 +3,8 @@
 use bulkhead_hosting::limits::{AGENT_REQUEST_TIMEOUT, HEARTBEAT_INTERVAL, REPORT_RETRY_PAUSE};
 use std::time::Duration;
 
-/// The maximum number of hosts in a fleet. Each host keeps a connection to every node of the control plane.
-pub const HOSTS_MAX: usize = 16_384;
+pub use bulkhead_api::limits::HOSTS_MAX;
+
 /// The maximum number of stored invitations, whether used or not.
 pub const INVITATIONS_MAX: usize = 16_384;
 /// The same limits for commands of directory format 10, which every build must apply identically.

@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+pub use bulkhead_api::limits::CONCURRENT_ACCOUNT_REQUESTS;
+
 /// The fleet-wide limit on standbys that the command `AddStandby` enforces. That command is used before directory
 /// format 12. The limit must never change.
 pub const STANDBYS_MAX_V11: usize = 4_096;
@@ -29,9 +31,6 @@ pub const UNSENT_PAGE_COPY_ATTEMPTS: usize = 2;
 pub const UNSENT_WRITES_RETRY_PAUSE: Duration = Duration::from_secs(10);
 /// The maximum number of object versions that a response lists when an operator abandons unsent writes.
 pub const ABANDONED_VERSIONS_LISTED_MAX: usize = 10_000;
-/// The number of accounts that the CLI fails over concurrently, and the number of standbys whose lag one request
-/// queries concurrently.
-pub const CONCURRENT_ACCOUNT_REQUESTS: usize = 32;
 /// How long a listing of standbys waits for their lag values.
 pub const LAG_QUERY_TIMEOUT: Duration = Duration::from_secs(5);
 /// Without `--force`, a failover that would leave unsent changes behind is allowed only if the account's cell has been

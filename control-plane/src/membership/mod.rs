@@ -2,5 +2,6 @@
 
 pub mod api;
 pub mod controller;
-pub mod endpoints;
 pub mod outdated_copy;
+
+pub use bulkhead_api::endpoints::membership as endpoints;

@@ -1,4 +1,5 @@
 //! Long-running operations, which other modules start and whose progress operators can query.
 
 pub mod api;
-pub mod endpoints;
+
+pub use bulkhead_api::endpoints::operations as endpoints;

@@ -3,6 +3,7 @@
 pub(crate) mod api;
 pub mod apply;
 pub mod controller;
-pub mod endpoints;
 pub mod plan;
 pub mod rules;
+
+pub use bulkhead_api::endpoints::placement as endpoints;

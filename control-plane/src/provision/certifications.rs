@@ -5,8 +5,6 @@
 //! cell entered `Certifying`. After a restart, the control plane finds the process or its certificate there, and never
 //! mistakes the certificate of an earlier attempt for that of the current one.
 
-#![allow(clippy::disallowed_methods, reason = "the `JsonSchema` derive generates calls to `unwrap`")]
-
 use super::{ProvisionError, local::files::blueprint_file, tokens::CellTokens};
 use crate::{
     directory::record::Cell,
@@ -22,12 +20,12 @@ use bulkhead_hosting::{
 };
 use bulkhead_model::{CellId, NodeId, Timestamp, certification::CertificationProfile, text};
 use bulkhead_service::{env::Clock, tls::TlsConfig};
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
 use std::{
     fs, io,
     path::{Path, PathBuf},
 };
+
+pub use bulkhead_api::endpoints::cells::AttemptResult;
 
 /// The name of the load test's process, and of the subdirectory that holds all attempts of a cell.
 const CERTIFICATION_NAME: &str = "certification";
@@ -43,17 +41,6 @@ pub enum AttemptState {
     Certified(String),
     /// The attempt finished without a certificate. Holds the last lines of its log.
     Failed(String),
-}
-
-/// The result of a load test, whether the cell passed or not.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct AttemptResult {
-    /// The signed measurements, as JSON.
-    pub certificate: String,
-    /// The cell's blueprint, as TOML.
-    pub blueprint: String,
-    /// The HTML report, on the machine that answered.
-    pub report_file: PathBuf,
 }
 
 /// Certifies cells. Cheap to clone.

@@ -10,10 +10,10 @@ pub mod api;
 pub mod apply;
 pub mod command;
 pub mod controller;
-pub mod endpoints;
 mod plan;
 pub mod read;
 pub mod rules;
 pub mod snapshot;
 
+pub use bulkhead_api::endpoints::recovery as endpoints;
 pub use controller::DirectoryReconciler;

@@ -1,4 +1,5 @@
 //! Rewinds accounts to an earlier time. The account's cell performs the rewind by using its undo log.
 
 pub mod api;
-pub mod endpoints;
+
+pub use bulkhead_api::endpoints::rewind as endpoints;

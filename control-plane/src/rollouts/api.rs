@@ -370,7 +370,7 @@ mod tests {
     async fn cell_that_fails_to_report_its_format_prevents_a_rollout() {
         let fixture = ControlPlaneFixture::start().await;
         let cells = [("c1".parse().expect("a valid name"), fixture.cell_record("c1"))];
-        let build_info = BuildInfo::current(u8::MAX, crate::directory::format::NEWEST);
+        let build_info = builds::current_info(u8::MAX, crate::directory::format::NEWEST);
         assert!(has_new_data_format(&fixture.cx, &build_info, &cells).await.is_err());
     }
 }

@@ -4,7 +4,8 @@ pub mod api;
 pub mod apply;
 pub mod command;
 pub mod controller;
-pub mod endpoints;
 mod plan;
 pub mod rules;
 pub mod synthetic_load;
+
+pub use bulkhead_api::endpoints::rollouts as endpoints;

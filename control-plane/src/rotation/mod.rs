@@ -5,5 +5,6 @@ pub mod api;
 pub mod apply;
 pub mod command;
 pub mod controller;
-pub mod endpoints;
 pub mod plan;
+
+pub use bulkhead_api::endpoints::rotation as endpoints;

@@ -1,6 +1,7 @@
 //! The routing table that routers fetch, and the DNS names of accounts.
 
 pub mod api;
-pub mod endpoints;
 pub mod publisher;
 pub mod read;
+
+pub use bulkhead_api::endpoints::routing as endpoints;

@@ -3,8 +3,9 @@
 pub mod api;
 pub mod apply;
 pub mod controller;
-pub mod endpoints;
 pub mod plan;
 pub mod read;
 pub mod record;
 pub mod rules;
+
+pub use bulkhead_api::endpoints::settings as endpoints;

@@ -59,7 +59,7 @@ const ALLOWED_DEPENDENCIES: [(&str, &[&str]); 38] = [
     ("control-plane", &["api fuzzing model service raft-store transfer s3-client oidc hosting worker agent"]),
     (
         "control-plane/cli",
-        &["api fuzzing model service raft-store transfer control-plane hosting agent archive import oidc"],
+        &["api fuzzing model service raft-store transfer control-plane hosting agent archive import oidc s3-client"],
     ),
     // It only wires the servers together in one process.
     ("bulkhead/server", &["api model service raft-store cell-limits cell router control-plane hosting agent cli"]),
@@ -434,6 +434,15 @@ fn only_raft_store_crate_uses_raft_and_rocksdb() {
     let uses_restricted_crate = |line: &str| RAFT_STORE_ONLY_CRATES.iter().any(|name| references_crate(line, name));
     let violations: Vec<_> = other_sources.flat_map(|source| source.violating_lines(uses_restricted_crate)).collect();
     assert_no_violations("openraft, raft-log and rocksdb are named in crates/raft-store alone", &violations);
+}
+
+#[test]
+fn only_one_file_of_the_cli_uses_the_server() {
+    let is_checked = |path: &str| path.starts_with("control-plane/cli/") && !path.ends_with("src/server_code.rs");
+    let cli_sources = sources().into_iter().filter(|source| is_checked(&source.path));
+    let uses_server = |line: &str| line.contains("bulkhead_control_plane");
+    let violations: Vec<_> = cli_sources.flat_map(|source| source.violating_lines(uses_server)).collect();
+    assert_no_violations("take types from control-plane/api, and server logic from server_code.rs", &violations);
 }
 
 #[test]

@@ -5,12 +5,11 @@ use crate::{
     CliError, Connection, Output,
     endpoints::{access, audit_backup},
     output::format_time,
+    server_code::{ChainChecker, LogChecker},
 };
-use bulkhead_api::{AuditEntry, AuditFileContents, AuditFinding, AuditVerification, BackedUpAuditEntries};
-use bulkhead_control_plane::{
-    audit_backup::rules::{chain::ChainChecker, log::LogChecker},
-    http::periods::parse_time,
-    limits::HISTORY_ENTRIES_PER_RESPONSE,
+use bulkhead_api::{
+    AuditEntry, AuditFileContents, AuditFinding, AuditVerification, BackedUpAuditEntries,
+    limits::HISTORY_ENTRIES_PER_RESPONSE, periods::parse_time,
 };
 use bulkhead_model::{FleetId, Timestamp};
 

@@ -8,8 +8,7 @@ use super::{
     output::{format_time, render_table},
 };
 use crate::{account_names::mentioned_accounts, endpoints::access};
-use bulkhead_api::AuditEntry;
-use bulkhead_control_plane::{directory::caller::INTERNAL_CALLER, limits::HISTORY_ENTRIES_PER_RESPONSE};
+use bulkhead_api::{AuditEntry, INTERNAL_CALLER, limits::HISTORY_ENTRIES_PER_RESPONSE};
 use bulkhead_model::api::audit::{AuditQueryResult, AuditedChange};
 use bulkhead_model::text::{format_bytes, format_count};
 use clap::Args;

@@ -5,8 +5,10 @@ use crate::{
     endpoints::{cells, hosts},
 };
 use bulkhead_api::{Operation, StampCell};
-use bulkhead_control_plane::hosts::rules::blueprint_proposal::{FitOptions, propose_blueprint};
-use bulkhead_hosting::files::to_toml;
+use bulkhead_hosting::{
+    blueprint_proposal::{FitOptions, propose_blueprint},
+    files::to_toml,
+};
 use bulkhead_model::{Blueprint, CellId, blueprint::DEV_BLUEPRINTS};
 
 /// The value of `--blueprint` that asks for a fitted blueprint.

@@ -9,20 +9,16 @@ use crate::{
     damage,
     endpoints::{cells, moves, operations, settings, standbys},
     host::growth,
+    limits::PROGRESS_POLL_INTERVAL,
     operation::{self, WaitOption},
     progress::Progress,
     prompt::Confirmation,
 };
 use bulkhead_api::{
     AddStandby, Cell, CellCertificate, CellState, ClosedBy, Operation, OperationState, SetSetting, SettingTarget,
-    Standby, StandbyState,
+    Standby, StandbyState, is_being_stamped, is_routed, is_routed_or_being_stamped,
 };
-use bulkhead_control_plane::{
-    directory::rules::cell::{is_being_stamped, is_routed, is_routed_or_being_stamped},
-    hosts::rules::blueprint_proposal::FitOptions,
-    limits::RECONCILE_INTERVAL,
-};
-use bulkhead_hosting::{files::to_toml, protocol::STANDALONE_NAME};
+use bulkhead_hosting::{blueprint_proposal::FitOptions, files::to_toml, protocol::STANDALONE_NAME};
 use bulkhead_model::{
     Blueprint, CellId,
     erasure::ErasureScheme,
@@ -359,7 +355,7 @@ async fn remove_rebuilt_standbys(
                 progress.log(clock.wall_time(), &api.add_account_names(&status).await);
                 printed_status = Some(status);
             }
-            tokio::time::sleep(RECONCILE_INTERVAL).await;
+            tokio::time::sleep(PROGRESS_POLL_INTERVAL).await;
         }
     }
 

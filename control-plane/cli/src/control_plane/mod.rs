@@ -5,12 +5,11 @@ mod recover;
 mod replace;
 
 use super::{CliError, Connection, GlobalOptions, Output, output::format_time};
-use crate::endpoints::recovery;
-use bulkhead_api::RecoveryStatus;
-use bulkhead_control_plane::{
-    config::Config,
-    recovery::snapshot::{DirectorySnapshot, SnapshotError},
+use crate::{
+    endpoints::recovery,
+    server_code::{Config, DirectorySnapshot, SnapshotError},
 };
+use bulkhead_api::RecoveryStatus;
 use bulkhead_hosting::{
     bootstrap::{BootstrapMode, CellNodeAddress},
     host_dir::HostDir,

@@ -6,17 +6,13 @@
 
 use super::{GlobalOptions, recovery_text, snapshot_time};
 use crate::{
-    CliError, Output, endpoints::recovery, host::agent_service::run_as_agent_user,
+    CliError, Output,
+    endpoints::recovery,
+    host::agent_service::run_as_agent_user,
     limits::CONTROL_PLANE_RECOVERY_WAIT_SECONDS,
+    server_code::{Config, DirectorySnapshot, SnapshotError, snapshots},
 };
 use bulkhead_api::RecoveryStatus;
-use bulkhead_control_plane::{
-    config::Config,
-    recovery::{
-        controller::snapshots,
-        snapshot::{DirectorySnapshot, SnapshotError},
-    },
-};
 use bulkhead_hosting::{
     bootstrap::{self, BootstrapError, BootstrapMode, CellNodeAddress},
     host_dir::HostDir,

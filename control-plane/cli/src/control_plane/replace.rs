@@ -7,9 +7,9 @@ use crate::{
     endpoints::{hosts, membership},
     limits::CONTROL_PLANE_RECOVERY_WAIT_SECONDS,
     prompt::Confirmation,
+    server_code::Config,
 };
 use bulkhead_api::ControlPlaneStatus;
-use bulkhead_control_plane::config::Config;
 use bulkhead_hosting::{
     bootstrap::{self, BootstrapMode},
     files::write_atomically,

@@ -12,8 +12,7 @@ use super::{
     withdrawals::{self, KEY_PREFIX, MARK_PREFIX, USER_PREFIX},
 };
 use crate::{CliError, account_limits::quota_text, amount};
-use bulkhead_api::{Account, Cell, CreateAccount};
-use bulkhead_control_plane::directory::rules::account::{check_email, check_name};
+use bulkhead_api::{Account, Cell, CreateAccount, check_email, check_name};
 use bulkhead_model::{
     AccountId, AccountLimits, LimitKind,
     api::{

@@ -10,11 +10,10 @@ use crate::{
     CliError, Connection,
     endpoints::{
         accounts::{self, AccountResources, ResourceSelection, SELECTED_RESOURCES_MAX},
-        standbys,
+        buckets, standbys,
     },
 };
 use bulkhead_api::{Account, Cell, StandbyState};
-use bulkhead_control_plane::buckets::endpoints as buckets;
 use bulkhead_model::{
     AccessKeyId, AccountId,
     api::{cell::User, custom_keys::CustomKey, declarations::Merge},

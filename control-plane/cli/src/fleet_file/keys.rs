@@ -11,7 +11,7 @@ use super::{
     withdrawals::{self, KEY_PREFIX},
 };
 use crate::{CliError, Connection, custom_key::secret_from_text, declarations::secret_digest, endpoints::accounts};
-use bulkhead_control_plane::http::periods::{format_with_millis, parse_time};
+use bulkhead_api::periods::{format_with_millis, parse_time};
 use bulkhead_model::{
     AccessKeyId, AccountId,
     api::{

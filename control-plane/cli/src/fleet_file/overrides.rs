@@ -7,9 +7,8 @@ use super::{
     source::child,
     tables::{get, get_str, remove, set, set_default},
 };
-use crate::CliError;
+use crate::{CliError, server_code::EndpointUrlTemplate};
 use bulkhead_agent::overrides::apply_overrides;
-use bulkhead_control_plane::context::endpoint_url::EndpointUrlTemplate;
 use bulkhead_hosting::{host_config::OVERRIDE_FILES, process::path_to_string};
 use bulkhead_model::IpNetwork;
 use bulkhead_service::limits::{TLS_REREAD_PAUSE, TLS_REREADS_MAX};

@@ -5,8 +5,10 @@ use super::{
     source::Source,
 };
 use crate::CliError;
-use bulkhead_api::{SetSetting, Setting, SettingTarget};
-use bulkhead_control_plane::limits::{BAKE_SECONDS_MAX, BAKE_SECONDS_MIN};
+use bulkhead_api::{
+    SetSetting, Setting, SettingTarget,
+    limits::{BAKE_SECONDS_MAX, BAKE_SECONDS_MIN},
+};
 use bulkhead_model::{
     api::declarations::{Decision, Merge, digest},
     settings::{SettingValue, Value as Scalar, find_setting},

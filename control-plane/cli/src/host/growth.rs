@@ -2,7 +2,7 @@
 
 use super::{describe_progress, poll_hosts_until};
 use crate::{CliError, Connection, endpoints::hosts, operation::WaitOption};
-use bulkhead_control_plane::provision::hosts::rules::{CONTROL_PLANE_NODE_COUNT, GROWTH_ADVICE};
+use bulkhead_api::hosts::{CONTROL_PLANE_NODE_COUNT, GROWTH_ADVICE};
 use bulkhead_hosting::protocol::{Host, HostState};
 use bulkhead_model::text::format_count;
 

@@ -4,17 +4,13 @@
 use super::agent_service::{self, run_as_agent_user};
 use crate::{
     CliError, Output, disk::block_device, endpoints::hosts, limits::HOST_JOIN_TIMEOUT, node, prompt::Confirmation,
+    server_code::generate_token,
 };
 use bulkhead_agent::{
     check::{self, CheckReport, PlannedHost},
     machine,
 };
-use bulkhead_control_plane::{
-    http::endpoint::{Endpoint, EndpointSpec},
-    limits::CLI_REQUEST_TIMEOUT,
-    provision::hosts::rules::HOST_REMOVED_MESSAGE,
-    secrets,
-};
+use bulkhead_api::{hosts::HOST_REMOVED_MESSAGE, limits::CLI_REQUEST_TIMEOUT};
 use bulkhead_hosting::{
     builds,
     error::{HostError, io_error_at},
@@ -26,7 +22,10 @@ use bulkhead_hosting::{
         NodeRef, Secret, ports,
     },
 };
-use bulkhead_model::HostName;
+use bulkhead_model::{
+    HostName,
+    api::typed_endpoint::{Endpoint, EndpointSpec},
+};
 use bulkhead_service::{
     build,
     client::{Client, ClientError, FailoverClient, may_try_next_address},
@@ -207,7 +206,7 @@ impl EnrolmentClient {
 pub fn load_or_create_credentials(host_dir: &HostDir, name: &HostName) -> Result<(Secret, KeyPair), CliError> {
     create_private_dir(&host_dir.file_path("tls"))?;
     let token = host_dir::read_text(&host_dir.token_file())?.filter(|token| token.starts_with(&format!("{name}.")));
-    let token = token.unwrap_or_else(|| format!("{name}.{}", secrets::generate_token(&Rng::from_os())));
+    let token = token.unwrap_or_else(|| format!("{name}.{}", generate_token(&Rng::from_os())));
     write_atomically(&host_dir.token_file(), &token)?;
     let key_file = host_dir.mutual_tls_files().key;
     let new_key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?.serialize_pem();

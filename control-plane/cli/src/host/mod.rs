@@ -16,14 +16,11 @@ use super::{
     prompt::{Confirmation, TypedConfirmation},
 };
 use crate::{
-    endpoints::hosts,
+    endpoints::hosts::{self, InviteRequest, ReplaceHostRequest},
     limits::INVITATION_VALIDITY_SECONDS,
     progress::{Progress, ProgressAmount},
 };
-use bulkhead_control_plane::{
-    directory::record::hosts::{HostRole, WorkerRole},
-    hosts::endpoints::{InviteRequest, ReplaceHostRequest},
-};
+use bulkhead_api::hosts::{HostRole, WorkerRole};
 use bulkhead_hosting::{
     host_dir::HostDir,
     limits::REPORT_POLL_INTERVAL,

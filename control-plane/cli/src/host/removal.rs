@@ -8,7 +8,7 @@ use crate::{
     prompt::Confirmation,
     replace_node,
 };
-use bulkhead_control_plane::{directory::rules::cell::is_routed, provision::hosts::rules::standalone_data_reason};
+use bulkhead_api::{hosts::standalone_data_reason, is_routed};
 use bulkhead_hosting::protocol::{Host, NodeRef};
 use bulkhead_model::HostName;
 

@@ -2,7 +2,7 @@
 
 use super::{describe_progress, poll_hosts_until};
 use crate::{CliError, Connection, Output, endpoints::hosts, operation::WaitOption};
-use bulkhead_control_plane::{directory::record::hosts::HostRole, provision::hosts::rules::CONTROL_PLANE_NODE_COUNT};
+use bulkhead_api::hosts::{CONTROL_PLANE_NODE_COUNT, HostRole};
 use bulkhead_hosting::protocol::Host;
 use bulkhead_model::HostName;
 

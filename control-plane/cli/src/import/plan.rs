@@ -7,13 +7,12 @@ use super::{
 };
 use crate::{
     CliError,
-    endpoints::{accounts::BucketSettings, monitoring, placement},
+    endpoints::{
+        accounts::{BucketSettings, READ_RESOURCES, ResourceSelection, SELECTED_RESOURCES_MAX},
+        buckets as bucket_names, monitoring, placement,
+    },
 };
 use bulkhead_api::Account;
-use bulkhead_control_plane::{
-    accounts::endpoints::{READ_RESOURCES, ResourceSelection, SELECTED_RESOURCES_MAX},
-    buckets::endpoints as bucket_names,
-};
 use bulkhead_import::{
     Findings,
     buckets::{self, BucketState, Occupant},

@@ -7,8 +7,7 @@ use crate::{
     host::init::CellStamper,
     limits::OPERATION_WAIT_SECONDS,
 };
-use bulkhead_api::{Cell, CellState};
-use bulkhead_control_plane::directory::rules::cell::{is_being_stamped, is_routed};
+use bulkhead_api::{Cell, CellState, is_being_stamped, is_routed};
 use bulkhead_hosting::{
     host_dir::HostIdentity,
     protocol::{Host, HostState},

@@ -12,7 +12,7 @@ use crate::{
         RECOVERY_FILE_SAVE_INTERVAL,
     },
 };
-use bulkhead_control_plane::directory::rules::cell::is_routed;
+use bulkhead_api::is_routed;
 use bulkhead_hosting::{host_dir::HostIdentity, protocol::FleetSecret, server_state::ServerState};
 use bulkhead_service::shutdown;
 use futures::{FutureExt as _, TryFutureExt as _};

@@ -6,8 +6,12 @@ use super::{
     settings::Settings,
     state::{FOUNDER_KEY, JoinProgress, ReleaseState, UNKNOWN_FOUNDER},
 };
-use crate::{CliError, Connection, endpoints::hosts, host::init, limits::INVITATION_VALIDITY_SECONDS};
-use bulkhead_control_plane::hosts::endpoints::{InviteRequest, ReplaceHostRequest};
+use crate::{
+    CliError, Connection,
+    endpoints::hosts::{self, InviteRequest, ReplaceHostRequest},
+    host::init,
+    limits::INVITATION_VALIDITY_SECONDS,
+};
 use bulkhead_hosting::{
     error::io_error_at,
     host_dir::{self, HostIdentity},

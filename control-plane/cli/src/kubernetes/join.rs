@@ -16,9 +16,9 @@ use crate::{
         join::{EnrolmentClient, require_checks_pass},
     },
     limits::{CONTROLLER_RETRY_PAUSE_MAX, KUBERNETES_JOIN_TIMEOUT, KUBERNETES_POLL_INTERVAL},
+    server_code::generate_token,
 };
 use bulkhead_agent::check::PlannedHost;
-use bulkhead_control_plane::secrets;
 use bulkhead_hosting::{
     builds,
     files::{create_private_dir, write_atomically},
@@ -132,7 +132,7 @@ async fn advance(pod: &Pod, host: &HostName) -> Result<Result<String, &'static s
             let hardware = check_pod(pod, PlannedHost { address: None, roles, requirements: None })?;
             host_dir::write_json(&pod.host_dir.file_path(HARDWARE_FILE), &hardware)?;
 
-            let claim = own_claim.unwrap_or_else(|| secrets::generate_token(&Rng::from_os()));
+            let claim = own_claim.unwrap_or_else(|| generate_token(&Rng::from_os()));
             write_atomically(&claim_file, &claim)?;
             state.set(pod, FOUNDER_KEY, claim).await?;
         }

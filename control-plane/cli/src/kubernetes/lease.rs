@@ -3,7 +3,7 @@
 
 use super::{Pod, api::COORDINATION};
 use crate::{CliError, limits::CONTROLLER_LEASE_DURATION};
-use bulkhead_control_plane::http::periods::format_with_millis;
+use bulkhead_api::periods::format_with_millis;
 use bulkhead_service::env::Clock;
 use http::Method;
 use serde_json::{Value, json};

@@ -12,13 +12,13 @@ use super::{
 };
 use crate::{
     CliError, Connection, WaitOption,
-    endpoints::{hosts, rollouts},
+    endpoints::{
+        hosts,
+        rollouts::{self, RolloutStatus},
+    },
     rollout,
 };
-use bulkhead_control_plane::{
-    directory::record::rollout::{BuildRollout, RolloutCriteria, RolloutState},
-    rollouts::endpoints::RolloutStatus,
-};
+use bulkhead_api::rollout::{BuildRollout, RolloutCriteria, RolloutState};
 use bulkhead_hosting::{
     error::io_error_at,
     protocol::{Host, HostState},

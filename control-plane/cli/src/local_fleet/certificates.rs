@@ -4,8 +4,11 @@
 //! The key of a CA is never written to disk, so no further certificates can be issued.
 
 use super::{LocalFleetError, dns, layout::FleetLayout};
-use crate::{CliError, limits::DEV_CERTIFICATE_VALIDITY_DAYS};
-use bulkhead_control_plane::{certificate_authority, provision::local::endpoints};
+use crate::{
+    CliError,
+    limits::DEV_CERTIFICATE_VALIDITY_DAYS,
+    server_code::{certificate_authority, endpoints},
+};
 use bulkhead_hosting::{
     files::{create_private_dir, write_atomically},
     host_dir::tls_files,

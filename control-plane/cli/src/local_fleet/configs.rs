@@ -4,16 +4,7 @@ use super::{
     LocalFleetError, certificates, dns,
     layout::{self, FleetLayout},
 };
-use bulkhead_control_plane::{
-    provision::{
-        ProvisionError,
-        local::{
-            endpoints::{self, LocalEndpointSettings},
-            files::node_dir,
-        },
-    },
-    secrets,
-};
+use crate::server_code::{LocalEndpointSettings, ProvisionError, endpoints, generate_token, node_dir};
 use bulkhead_hosting::{
     bootstrap::BootstrapMode,
     endpoint_file,
@@ -195,7 +186,7 @@ pub fn write(
     write_atomically(&layout.control_plane_count_file(), &format!("{}\n", layout.control_plane_node_count))?;
     write_atomically(&layout.port_file(), &format!("{}\n", layout.s3_port))?;
     for token in ["admin.token", "machine.token", "worker.token", "peer.token", "certify.key"] {
-        write_if_missing(&layout.file_path(token), || secrets::generate_token(rng))?;
+        write_if_missing(&layout.file_path(token), || generate_token(rng))?;
     }
 
     let undelete_days = undelete_days(layout);
@@ -339,7 +330,7 @@ fn control_plane_config<'a>(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use bulkhead_control_plane::{config::Config, provision};
+    use crate::server_code::{Config, ProvisionConfig};
     use bulkhead_service::{config, env::Clock};
 
     #[test]
@@ -352,7 +343,7 @@ mod tests {
 
         let config: Config = config::load(&layout.file_path("control-plane.toml")).expect("valid");
         assert!(config.certification.waived);
-        let provision::ProvisionConfig::Local(local) = &config.provision else { panic!("{:?}", config.provision) };
+        let ProvisionConfig::Local(local) = &config.provision else { panic!("{:?}", config.provision) };
         assert_eq!((config.api.port(), local.port_base), (9502, 9510));
 
         let token = config::read_token(&config.token_file).expect("a token");

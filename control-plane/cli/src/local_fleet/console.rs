@@ -7,13 +7,10 @@ use super::{
     env_file::{self, Credentials},
     layout::FleetLayout,
 };
-use crate::{CliError, Connection, GlobalOptions, Output};
+use crate::{CliError, Connection, GlobalOptions, Output, endpoints::access::CREATE_SESSION};
 use base64::{Engine as _, prelude::BASE64_URL_SAFE_NO_PAD};
 use bulkhead_api::{CreateSession, CreatedSession};
-use bulkhead_control_plane::{
-    access::endpoints::CREATE_SESSION,
-    s3::{Request, Signer, responses},
-};
+use bulkhead_s3_client::{Request, Signer, responses};
 use bulkhead_service::{client::Client, env::Clock};
 use http::Method;
 use serde::{Deserialize, Serialize, de::IgnoredAny};

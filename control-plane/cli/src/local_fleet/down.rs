@@ -1,7 +1,6 @@
 //! `dev down`: stops the fleet's processes.
 
-use crate::{CliError, Output};
-use bulkhead_control_plane::provision::certifications;
+use crate::{CliError, Output, server_code::certifications};
 use bulkhead_hosting::process::{ProcessManager, StopMode};
 use bulkhead_model::text::format_count;
 use bulkhead_service::env::Clock;

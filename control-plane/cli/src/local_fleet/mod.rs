@@ -25,7 +25,7 @@ pub use down::down;
 pub use foreground::watch_control_plane;
 pub use up::{UpOptions, up};
 
-use bulkhead_control_plane::provision::ProvisionError;
+use crate::server_code::ProvisionError;
 use bulkhead_hosting::{bootstrap::BootstrapError, error::HostError, process::ProcessError};
 use bulkhead_model::text::{format_count, format_duration};
 use std::{path::PathBuf, time::Duration};

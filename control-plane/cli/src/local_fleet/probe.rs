@@ -1,8 +1,8 @@
 //! Sends one signed S3 request through the router to check that the fleet serves clients.
 
 use super::env_file::Credentials;
-use bulkhead_control_plane::s3::{Request, Signer};
 use bulkhead_model::Timestamp;
+use bulkhead_s3_client::{Request, Signer};
 use bulkhead_service::client::Client;
 use http::{Method, StatusCode};
 use std::{net::SocketAddr, time::Duration};

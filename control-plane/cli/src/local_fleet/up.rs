@@ -13,15 +13,15 @@ use crate::{
     CliError, Connection, Output, WaitOption,
     endpoints::cells,
     limits::{DEV_NODE_EXITS_MAX, DEV_OPERATION_TIMEOUT, DEV_READY_TIMEOUT},
+    server_code::{CELL_OBSERVATION_AGE_MAX, is_port_free},
 };
-use bulkhead_api::{Cell, CellState, ClosedBy, StampCell};
-use bulkhead_control_plane::{directory::rules::cell, limits::CELL_OBSERVATION_AGE_MAX, provision::local::plan};
+use bulkhead_api::{Cell, CellState, ClosedBy, StampCell, is_being_stamped};
 use bulkhead_hosting::{
     bootstrap::BootstrapMode,
     files::write_atomically,
     limits::POLL_INTERVAL,
     process::{OperatorStopPolicy, ProcessManager, ProcessSpec, log_tail},
-    process_record::{ProcessRecord, ProcessRole},
+    process_record::{ProcessRecord, ProcessRole, is_alive},
 };
 use bulkhead_model::Timestamp;
 use bulkhead_service::{
@@ -311,7 +311,7 @@ impl LocalFleet {
     fn check_ports_free(&self, spec: &ProcessSpec) -> Result<(), CliError> {
         let is_running = self.process_manager.find(&spec.name)?.is_some_and(|process| process.is_alive());
         if !is_running {
-            let busy_address = spec.addresses.values().find(|address| !plan::is_port_free(address.port()));
+            let busy_address = spec.addresses.values().find(|address| !is_port_free(address.port()));
             if let Some(address) = busy_address {
                 return Err(LocalFleetError::PortInUse { port: address.port() }.into());
             }
@@ -351,7 +351,7 @@ impl LocalFleet {
             while exited_pids.len() < DEV_NODE_EXITS_MAX {
                 tokio::time::sleep(POLL_INTERVAL).await;
                 let instance = self.process_manager.find(&node.name)?.and_then(|process| process.instance);
-                exited_pids.extend(instance.filter(|instance| !instance.is_alive()).map(|instance| instance.pid));
+                exited_pids.extend(instance.filter(|instance| !is_alive(instance)).map(|instance| instance.pid));
             }
             Err(LocalFleetError::ProcessExited { name: node.name.clone(), log_tail: log_tail(&node.log_file) }.into())
         };
@@ -432,7 +432,7 @@ async fn stamp_missing_cells(
     let stamp = async |name: &str| -> Result<Cell, CliError> {
         let existing: Result<Cell, CliError> = api.call(cells::SHOW.with_ids(&name)).await;
         if let Ok(cell) = existing
-            && !cell::is_being_stamped(&cell.state)
+            && !is_being_stamped(&cell.state)
             && !matches!(cell.state, CellState::Failed { .. })
         {
             return Ok(cell);

@@ -7,7 +7,7 @@ use crate::{
     limits::{DEV_BAKE_REQUESTS, DEV_BAKE_SECONDS, DEV_OPERATION_TIMEOUT},
     rollout,
 };
-use bulkhead_control_plane::directory::record::rollout::RolloutCriteria;
+use bulkhead_api::rollout::RolloutCriteria;
 use bulkhead_hosting::{
     cold_start, files,
     host_dir::HostDir,

@@ -1,7 +1,7 @@
 //! Configures a local fleet's transfer worker, the process that copies data for moves, standbys and backups.
 
 use super::{LocalFleetError, configs, layout::FleetLayout};
-use bulkhead_control_plane::provision::local::plan;
+use crate::server_code::is_port_free;
 use bulkhead_hosting::{
     files::{to_toml, write_atomically},
     process::{ProcessManager, ProcessSpec},
@@ -28,8 +28,7 @@ pub fn configure(layout: &FleetLayout, processes: &ProcessManager) -> Result<Pro
     let previous_port = processes.find(NAME)?.and_then(|process| process.addresses.get("admin").map(SocketAddr::port));
     let assigned_addresses: Vec<_> =
         processes.list()?.into_iter().flat_map(|process| process.addresses.into_values()).collect();
-    let is_free =
-        |port: &u16| assigned_addresses.iter().all(|address| address.port() != *port) && plan::is_port_free(*port);
+    let is_free = |port: &u16| assigned_addresses.iter().all(|address| address.port() != *port) && is_port_free(*port);
     let port = previous_port.or_else(|| layout.worker_ports().find(is_free));
     let admin = SocketAddr::new(layout.listen_ip, port.ok_or(LocalFleetError::PortInUse { port: u16::MAX })?);
 

@@ -2,8 +2,8 @@
 
 use super::console::{ConsoleClient, ConsoleConnectionSettings, parse_error_response, post_request};
 use crate::CliError;
-use bulkhead_control_plane::s3::{Request, Signer};
 use bulkhead_model::{AccountId, Timestamp, api::error::ApiError};
+use bulkhead_s3_client::{Request, Signer};
 use bulkhead_service::client::ClientError;
 use http::{HeaderMap, HeaderValue, header::HOST};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};

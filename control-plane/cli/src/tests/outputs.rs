@@ -1,10 +1,9 @@
 //! Runs commands against a mock control plane that serves the fixed responses in `responses.json`.
 
 use super::assert_snapshot;
-use crate::{Arguments, GlobalOptions, format_error_message, run};
+use crate::{Arguments, GlobalOptions, format_error_message, run, server_code::loopback};
 use axum::{Json, Router, extract::Query, routing::get};
 use bulkhead_api::AuditEntry;
-use bulkhead_control_plane::provision::local::plan::loopback;
 use bulkhead_model::{AccountId, Timestamp};
 use bulkhead_service::{
     Env,

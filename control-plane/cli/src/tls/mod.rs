@@ -8,8 +8,10 @@ mod revoke;
 pub use renew::fuzz;
 
 use super::{CliError, GlobalOptions, Output};
-use crate::limits::{CERTIFICATE_VALIDITY_DAYS, DEFAULT_CA_VALIDITY_DAYS};
-use bulkhead_control_plane::certificate_authority;
+use crate::{
+    limits::{CERTIFICATE_VALIDITY_DAYS, DEFAULT_CA_VALIDITY_DAYS},
+    server_code::certificate_authority,
+};
 use bulkhead_hosting::files::{create_private_dir, write_atomically};
 use bulkhead_model::text::format_count;
 use bulkhead_service::access::Role;

@@ -2,8 +2,7 @@
 //! needs is the CA's.
 
 use super::{CliError, Output};
-use crate::limits::CERTIFICATE_VALIDITY_DAYS;
-use bulkhead_control_plane::certificate_authority::CertificateRenewer;
+use crate::{limits::CERTIFICATE_VALIDITY_DAYS, server_code::CertificateRenewer};
 use bulkhead_model::Timestamp;
 use bulkhead_service::{
     durable,

@@ -1,9 +1,8 @@
 //! `bulkhead tls request`: gets a certificate for this machine from the control plane.
 
-use crate::{CliError, Output};
-use bulkhead_control_plane::{
-    certificate_requests::{self, Authenticated, CertificateRequest, IssuedCertificate},
-    limits::TOKEN_COMMAND_TIMEOUT,
+use crate::{
+    CliError, Output,
+    server_code::{Authenticated, CertificateRequest, IssuedCertificate, TOKEN_COMMAND_TIMEOUT, certificate_requests},
 };
 use bulkhead_hosting::{
     files::{create_private_dir, write_atomically},

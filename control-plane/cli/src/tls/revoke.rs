@@ -1,7 +1,7 @@
 //! `bulkhead tls revoke`: makes the fleet refuse a machine that got its certificate with `bulkhead tls request`.
 
 use crate::{CliError, Connection, Output, endpoints::hosts, limits::REVOCATION_TIMEOUT, prompt::TypedConfirmation};
-use bulkhead_control_plane::limits::POLL_INTERVAL;
+use bulkhead_hosting::limits::POLL_INTERVAL;
 use bulkhead_service::env::Clock;
 use clap::Args;
 use std::net::IpAddr;

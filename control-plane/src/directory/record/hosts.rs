@@ -1,15 +1,12 @@
 //! Records of hosts (servers that have joined the fleet) and their invitations. They hold digests of tokens, but no
 //! secrets.
 
-#![allow(clippy::disallowed_methods, reason = "the `JsonSchema` derive generates calls to `unwrap`")]
-
-use bulkhead_hosting::protocol::{
-    CONTROL_PLANE_PROCESS, HostRoles, MachineHardware, NodeRef, ROUTER_PROCESS, WORKER_PROCESS, is_standalone_az,
-};
+use bulkhead_hosting::protocol::{HostRoles, MachineHardware, NodeRef, is_standalone_az};
 use bulkhead_model::{Az, CellId, HostName, NodeId};
-use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use std::{fmt, net::IpAddr, str::FromStr};
+use std::net::IpAddr;
+
+pub use bulkhead_api::hosts::{HostRole, WorkerRole};
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HostRecord {
@@ -131,17 +128,6 @@ pub struct RemovedHost {
     pub address: IpAddr,
 }
 
-/// A host's role as a transfer worker. It is stored separately, because [`HostRoles`] and [`HostRecord`] are part of
-/// commands whose encodings must not change.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(default, deny_unknown_fields)]
-pub struct WorkerRole {
-    /// The region in which the host is located. Defaults to the fleet's region.
-    pub region: Option<String>,
-}
-
-bulkhead_raft_store::records! { crate::directory::format::V12; WorkerRole => "worker role of a host"; }
-
 /// The roles that an operator has removed from a host. An agent stops a process only if it is told to, because a role
 /// may also be missing from a directory that has gone back in time.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -159,39 +145,6 @@ impl RemovedRoles {
             HostRole::Router => Self { router: is_removed, ..self },
             HostRole::Worker => Self { worker: is_removed, ..self },
         }
-    }
-}
-
-/// A role that can be added to a host or removed from it. It has the name of its process.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum HostRole {
-    ControlPlane,
-    Router,
-    Worker,
-}
-
-impl HostRole {
-    pub fn process(self) -> &'static str {
-        match self {
-            Self::ControlPlane => CONTROL_PLANE_PROCESS,
-            Self::Router => ROUTER_PROCESS,
-            Self::Worker => WORKER_PROCESS,
-        }
-    }
-}
-
-impl fmt::Display for HostRole {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.process())
-    }
-}
-
-impl FromStr for HostRole {
-    type Err = &'static str;
-
-    fn from_str(text: &str) -> Result<Self, Self::Err> {
-        let role = [Self::ControlPlane, Self::Router, Self::Worker].into_iter().find(|role| role.process() == text);
-        role.ok_or("the role must be control-plane, router or worker")
     }
 }
 

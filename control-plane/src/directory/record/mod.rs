@@ -31,10 +31,11 @@ pub mod key_claims;
 pub mod lost_node;
 pub mod moves;
 pub mod placement;
-pub mod rollout;
 pub mod secrets;
 pub mod setting;
 pub mod workers;
+
+pub use bulkhead_api::rollout;
 
 /// A tenant's account and its placement: the cell, the epoch, and the capacity reserved in the cell.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -1,61 +1,14 @@
 //! Records of the rotations of the fleet's secrets.
 
-#![allow(clippy::disallowed_methods, reason = "the `JsonSchema` derive generates calls to `unwrap`")]
-
 use crate::directory::format::V13;
 use bulkhead_hosting::protocol::{FleetSecret, Secret};
 use bulkhead_model::{CellId, Timestamp};
 use bulkhead_raft_store::records;
 use bulkhead_service::secret_file::SecretFile;
-use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    fmt,
-    str::FromStr,
-};
+use std::collections::{BTreeMap, BTreeSet};
 
-/// The secrets that can be rotated. Add new variants only at the end.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "kebab-case")]
-pub enum SecretName {
-    Ca,
-    FleetKey,
-    CellKeys,
-    InternalTokens,
-    TransferKeys,
-    AdminToken,
-    MachineToken,
-    BackupKey,
-}
-
-impl SecretName {
-    pub const ALL: [(Self, &str); 8] = [
-        (Self::Ca, "ca"),
-        (Self::FleetKey, "fleet-key"),
-        (Self::CellKeys, "cell-keys"),
-        (Self::InternalTokens, "internal-tokens"),
-        (Self::TransferKeys, "transfer-keys"),
-        (Self::AdminToken, "admin-token"),
-        (Self::MachineToken, "machine-token"),
-        (Self::BackupKey, "backup-key"),
-    ];
-}
-
-impl fmt::Display for SecretName {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(Self::ALL.iter().find(|(name, _)| name == self).map_or("", |(_, text)| text))
-    }
-}
-
-impl FromStr for SecretName {
-    type Err = String;
-
-    fn from_str(text: &str) -> Result<Self, String> {
-        let name = Self::ALL.iter().find(|(_, other)| *other == text).map(|(name, _)| *name);
-        name.ok_or_else(|| format!("expected one of {}", Self::ALL.map(|(_, text)| text).join(", ")))
-    }
-}
+pub use bulkhead_api::endpoints::rotation::{SecretName, Step};
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SecretHistory {
@@ -74,22 +27,6 @@ impl SecretHistory {
     pub fn key_revision(&self, cell: &CellId) -> u64 {
         self.transfer_key_revisions.get(cell).copied().unwrap_or(0).max(self.token_revision)
     }
-}
-
-/// Each step starts when every host has finished the previous one, so no process is ever shown a value that it does not
-/// accept.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "kebab-case")]
-#[schemars(rename = "RotationPhase")]
-pub enum Step {
-    /// The new values are accepted too.
-    Accept,
-    /// The new values are used.
-    Use,
-    /// The old values are no longer accepted.
-    Retire,
-    /// The cells replace their transfer keys, and encrypt their secrets with the new cell keys.
-    Reencrypt,
 }
 
 /// The rotation that is running. It holds secrets, so snapshots leave it out.

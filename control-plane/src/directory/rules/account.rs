@@ -1,23 +1,9 @@
-//! Validation of account names and email addresses, and the lifecycle of an account.
+//! The ids, email addresses and lifecycle of accounts.
 
-use crate::limits::{ACCOUNT_NAME_CHARS_MAX, EMAIL_BYTES_MAX};
 use bulkhead_model::{AccountId, api::control_plane::AccountState};
 use bulkhead_service::env::Rng;
 
-/// An invalid name or email address. The message states the accepted form.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub enum InvalidAccount {
-    #[error(
-        "a name must have 1 to {ACCOUNT_NAME_CHARS_MAX} characters, with no control characters and no leading or \
-         trailing spaces"
-    )]
-    Name,
-    #[error(
-        "an email address must have the form name@domain, with exactly one '@', no spaces, and at most \
-         {EMAIL_BYTES_MAX} bytes"
-    )]
-    Email,
-}
+pub use bulkhead_api::{InvalidAccount, check_email, check_name};
 
 /// Returns whether the account is in the routing table. A suspended or deleted account stays in the table, so that its
 /// cell can reject the requests and give the reason.
@@ -34,35 +20,6 @@ pub fn is_in_stable_state(state: AccountState) -> bool {
     match state {
         AccountState::Active | AccountState::Suspended | AccountState::Deleted => true,
         AccountState::Creating | AccountState::Deleting | AccountState::Purging => false,
-    }
-}
-
-/// Checks a display name.
-///
-/// # Errors
-/// Returns [`InvalidAccount::Name`] if the name is invalid.
-pub fn check_name(name: &str) -> Result<(), InvalidAccount> {
-    let has_valid_length = (1..=ACCOUNT_NAME_CHARS_MAX).contains(&name.chars().count());
-    let has_valid_chars = name == name.trim() && !name.chars().any(char::is_control);
-    if has_valid_length && has_valid_chars { Ok(()) } else { Err(InvalidAccount::Name) }
-}
-
-/// Checks an email address, but only for problems that would break the directory. Only a delivered message can prove
-/// that an address exists.
-///
-/// # Errors
-/// Returns [`InvalidAccount::Email`] if the address is invalid.
-pub fn check_email(email: &str) -> Result<(), InvalidAccount> {
-    let has_valid_chars = !email.chars().any(|c| c.is_whitespace() || c.is_control());
-    match email.split_once('@') {
-        Some((local_part, domain)) if !local_part.is_empty() && !domain.is_empty() && !domain.contains('@') => {
-            if has_valid_chars && email.len() <= EMAIL_BYTES_MAX {
-                Ok(())
-            } else {
-                Err(InvalidAccount::Email)
-            }
-        }
-        Some(_) | None => Err(InvalidAccount::Email),
     }
 }
 
@@ -136,6 +93,7 @@ pub fn valid_source_states(to: AccountState) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::limits::{ACCOUNT_NAME_CHARS_MAX, EMAIL_BYTES_MAX};
 
     #[test]
     fn names_and_emails_are_checked() {

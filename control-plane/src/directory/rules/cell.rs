@@ -6,7 +6,7 @@
 use bulkhead_api::{CellNode, CellState, ClosedBy};
 use bulkhead_model::{CellId, restrictions::Restrictions, routing::NodeRoute};
 
-pub use bulkhead_api::dates::format_time;
+pub use bulkhead_api::{dates::format_time, is_being_stamped, is_routed, is_routed_or_being_stamped, state_name};
 
 /// The error for a name that a new cell may not have.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -149,38 +149,6 @@ pub fn should_run(state: &CellState) -> bool {
         | CellState::Dismantling { .. }
         | CellState::Retired
         | CellState::Lost => false,
-    }
-}
-
-/// Returns whether the cell is in the routing table.
-pub fn is_routed(state: &CellState) -> bool {
-    matches!(state, CellState::Active | CellState::Closed { .. })
-}
-
-/// Whether the cell is being stamped.
-pub fn is_being_stamped(state: &CellState) -> bool {
-    matches!(state, CellState::Requested | CellState::Provisioning | CellState::Forming | CellState::Certifying)
-}
-
-/// Whether the cell serves accounts, or will once it is stamped.
-pub fn is_routed_or_being_stamped(state: &CellState) -> bool {
-    is_routed(state) || is_being_stamped(state)
-}
-
-/// The name of a state in one word, for tables and messages.
-pub fn state_name(state: &CellState) -> &'static str {
-    match state {
-        CellState::Requested => "requested",
-        CellState::Provisioning => "provisioning",
-        CellState::Forming => "forming",
-        CellState::Certifying => "certifying",
-        CellState::Active => "active",
-        CellState::Closed { .. } => "closed",
-        CellState::Draining => "draining",
-        CellState::Dismantling { .. } => "dismantling",
-        CellState::Retired => "retired",
-        CellState::Failed { .. } => "failed",
-        CellState::Lost => "lost",
     }
 }
 

@@ -1,6 +1,5 @@
-//! Pure rules for invitations, roles, replacements, the members of the control plane, and fitting blueprints.
+//! Pure rules for invitations, roles, replacements and the members of the control plane.
 
-pub mod blueprint_proposal;
 pub mod membership;
 pub mod replacement;
 pub mod roles;

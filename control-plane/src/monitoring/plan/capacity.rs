@@ -10,16 +10,14 @@ use crate::{
         record::{Cell, placement::CellPurpose},
         rules::{cell, load::CapacityUsage},
     },
-    hosts::{
-        plan::describe_hosts,
-        rules::blueprint_proposal::{FitOptions, propose_blueprint},
-    },
+    hosts::plan::describe_hosts,
     limits::health::{SUCCESSOR_ADVICE_AGE_MAX, TRANSITION_REPORT_AFTER},
     monitoring::rules::{self, DetectedProblem, capacity, standalone},
     placement::plan::headroom,
     transfers::moves,
 };
 use bulkhead_api::{BlueprintHeadroom, health::CellForecast};
+use bulkhead_hosting::blueprint_proposal::{FitOptions, propose_blueprint};
 use bulkhead_model::{CellId, api::control_plane::ResourceKind, erasure::ErasureScheme};
 use bulkhead_raft_store::{StateReader, StoreError};
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,12 +1,11 @@
 //! Detects problems of a node's disks, and of the chunks that the node should hold.
 
 use super::{DetectedProblem, NO_IMPACT_WHILE_OTHERS_RUN, outage, warning};
-use bulkhead_api::health::ProblemKind;
+use bulkhead_api::health::{ProblemKind, describe_repair_progress, describe_shard_disk_shortage};
 use bulkhead_model::{
-    api::cell::{DiskCondition, NodeDisk, NodeDiskState, NodeStorage, RepairProgress, ShardDiskCounts},
+    api::cell::{DiskCondition, NodeDisk, NodeDiskState, NodeStorage, ShardDiskCounts},
     text,
 };
-use std::time::Duration;
 
 pub(super) const SHARD_DISK_SHORTAGE_IMPACT: &str = "none yet; new data is not coded, so the cell fills up faster";
 
@@ -66,17 +65,6 @@ pub(super) fn storage_problems(node: &str, storage: &NodeStorage, slow_operation
     problems
 }
 
-/// Explains why a node cannot store all its shards, if it cannot.
-pub fn describe_shard_disk_shortage(
-    ShardDiskCounts { needed, writable, with_free_space, .. }: ShardDiskCounts,
-) -> Option<String> {
-    let (usable, state) =
-        if writable < needed { (writable, "in service") } else { (with_free_space, "with free space") };
-    let disks = text::format_count(usable, "data disk");
-    (usable < needed)
-        .then(|| format!("cannot store or rebuild all its shards: it has {disks} {state} and needs {needed}"))
-}
-
 fn shard_disk_shortage_problem(node: &str, disks: ShardDiskCounts) -> Option<DetectedProblem> {
     let (kind, first_action) = if disks.writable < disks.needed {
         (ProblemKind::CopiesMissing, "replace the failed disk")
@@ -91,20 +79,6 @@ fn shard_disk_shortage_problem(node: &str, disks: ShardDiskCounts) -> Option<Det
         SHARD_DISK_SHORTAGE_IMPACT,
         remediation,
     ))
-}
-
-/// Describes the remaining repair work, with the time until full redundancy.
-pub fn describe_repair_progress(progress: RepairProgress) -> String {
-    let bytes = text::format_bytes(progress.missing_bytes);
-    let rate = text::format_bytes(progress.bytes_per_second);
-    match (progress.missing_bytes, progress.seconds_left) {
-        (0, _) => "checking for missing chunk copies; the time until full redundancy is not known yet".into(),
-        (_, None) => format!("rebuilding {bytes} of chunk copies; the time until full redundancy is not known yet"),
-        (_, Some(seconds)) => {
-            let time = text::format_duration(Duration::from_secs(seconds));
-            format!("rebuilding {bytes} of chunk copies at {rate}/s; full redundancy in about {time}")
-        }
-    }
 }
 
 fn disk_problem(node: &str, disk: &NodeDisk) -> Option<DetectedProblem> {
@@ -167,6 +141,7 @@ fn single_disk_problems(node: &str, condition: &DiskCondition, slow_operations: 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use bulkhead_model::api::cell::RepairProgress;
 
     #[test]
     fn too_few_shard_disks_are_reported() {

@@ -5,7 +5,7 @@ use crate::{
     directory::{command::host_config::ConfigureHosts, read, record::hosts::HostRecord},
     provision::ProvisionError,
 };
-use bulkhead_hosting::host_config::{DIR_NAME, DistributedConfig, HostConfig, Recipients};
+use bulkhead_hosting::host_config::{DIR_NAME, DistributedConfig, HostConfig, Recipients, load_received};
 use bulkhead_raft_store::StateReader;
 use bulkhead_service::env::Rng;
 use ring::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
@@ -50,7 +50,7 @@ impl HostProvisioner {
 
     /// Returns the configuration that this machine's agent has stored. A control plane host receives all of it.
     pub fn local_host_config(&self) -> Result<Option<DistributedConfig>, ProvisionError> {
-        Ok(DistributedConfig::load(&self.config.dir.join(DIR_NAME))?)
+        Ok(load_received(&self.config.dir.join(DIR_NAME))?)
     }
 
     /// Copies this machine's configuration into the directory if it is newer, which it is after the directory has been

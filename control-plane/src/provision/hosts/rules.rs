@@ -4,17 +4,12 @@ use crate::directory::record::hosts::HostRecord;
 use bulkhead_hosting::protocol::HostReport;
 use bulkhead_model::{Az, HostName};
 
-/// The number of nodes that a control plane needs to survive the loss of one.
-pub const CONTROL_PLANE_NODE_COUNT: usize = 3;
-
-/// The first step in growing a standalone server into a fleet.
-pub const GROWTH_ADVICE: &str =
-    "join a host in each of the AZs a, b and c with `bulkhead host invite --az AZ --control-plane --router`";
+pub use bulkhead_api::hosts::{
+    CONTROL_PLANE_NODE_COUNT, GROWTH_ADVICE, HOST_REMOVED_MESSAGE, standalone_data_reason, standalone_rollout_reason,
+};
 
 pub const INVITATION_USED_MESSAGE: &str =
     "this token has already been used; create one for each machine with `bulkhead host invite`";
-pub const HOST_REMOVED_MESSAGE: &str =
-    "this machine was removed from its fleet but still has its old data; join with --wipe to delete that data";
 
 /// A host with its last report, which is `None` while the host is not reporting.
 #[derive(Debug, Clone)]
@@ -107,22 +102,6 @@ pub fn removal_rejection_reason(
     }
 
     control_plane_removal_rejection_reason(hosts, name, record)
-}
-
-/// Explains why a standalone server cannot be removed while it has its cell.
-pub fn standalone_data_reason(name: &HostName) -> String {
-    format!(
-        "host {name} is a standalone server and has the only copy of its data. First {GROWTH_ADVICE}, and run \
-         `bulkhead cell replace standalone --blueprint fit`"
-    )
-}
-
-/// Explains why no rollout can start while the fleet has this standalone server.
-pub fn standalone_rollout_reason(name: &HostName) -> String {
-    format!(
-        "a rollout cannot upgrade the standalone server {name}; restart it with the newer program instead. If hosts \
-         have joined it, finish moving to them and run `bulkhead host remove {name}` first"
-    )
 }
 
 /// Returns why the control plane cannot do without the node on this host, or `None` if it can or the host has none.

@@ -13,7 +13,7 @@ use crate::{
     testing::ControlPlaneFixture,
 };
 use bulkhead_hosting::{
-    host_config::{DIR_NAME, DistributedConfig, HostConfig, HostFile, Recipients},
+    host_config::{DIR_NAME, DistributedConfig, HostConfig, HostFile, Recipients, save_received},
     limits::HEARTBEAT_INTERVAL,
     protocol::{HostDesiredState, HostReport, HostRoles, Secret},
 };
@@ -71,7 +71,7 @@ async fn lost_configuration_is_restored_from_the_host_and_keys_reach_only_their_
     let stored_on_host = DistributedConfig { changed_at: bulkhead_model::Timestamp(5), config };
     let dir = provisioner.config.dir.join(DIR_NAME);
     std::fs::create_dir(&dir).expect("writable");
-    stored_on_host.save(&dir).expect("writable");
+    save_received(&dir, &stored_on_host).expect("writable");
     assert_eq!(desired_state(&provisioner, 1).config, None);
 
     provisioner.restore_host_config(&fixture.cx.env.rng).await.expect("restored");

@@ -4,7 +4,6 @@ pub(crate) mod api;
 pub mod apply;
 pub mod command;
 pub mod controller;
-pub mod endpoints;
 mod error;
 #[cfg(test)]
 mod expiry_tests;
@@ -16,3 +15,5 @@ pub mod rules;
 mod temporary_cell_tests;
 #[cfg(test)]
 pub mod tests;
+
+pub use bulkhead_api::endpoints::backups as endpoints;

@@ -4,7 +4,8 @@ pub mod api;
 pub mod apply;
 pub mod command;
 pub mod controller;
-pub mod endpoints;
 pub(crate) mod plan;
 pub mod read;
 pub mod rules;
+
+pub use bulkhead_api::endpoints::moves as endpoints;

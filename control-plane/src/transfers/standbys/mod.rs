@@ -4,7 +4,8 @@ pub mod api;
 pub mod apply;
 pub mod command;
 pub mod controller;
-pub mod endpoints;
 pub(crate) mod plan;
 mod read;
 pub mod record;
+
+pub use bulkhead_api::endpoints::standbys as endpoints;

@@ -2,8 +2,10 @@
 
 use super::options::{ALL_SPACE, GENERATED_BLUEPRINT_NAME, InitPlan, NO_ERASURE, parse_erasure, parse_size};
 use crate::{CliError, output::render_table, prompt};
-use bulkhead_control_plane::hosts::rules::blueprint_proposal::{FitOptions, propose_blueprint};
-use bulkhead_hosting::protocol::Host;
+use bulkhead_hosting::{
+    blueprint_proposal::{FitOptions, propose_blueprint},
+    protocol::Host,
+};
 use bulkhead_model::{Blueprint, erasure::ErasureScheme, text::format_bytes};
 
 pub const PERMANENCE_NOTE: &str = "A cell's size and redundancy are permanent. To grow later, add disks and run \

@@ -14,8 +14,8 @@ use crate::{
 use bulkhead_api::{
     Cell, CellState, StampCell,
     certificate::{Certificate, CertificateStatement},
+    is_routed,
 };
-use bulkhead_control_plane::directory::rules::cell::is_routed;
 use bulkhead_hosting::files::to_toml;
 use bulkhead_model::{Blueprint, CellId, Timestamp, text::format_bytes};
 

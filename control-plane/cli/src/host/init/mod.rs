@@ -17,11 +17,16 @@ use super::{
     join_command, poll_hosts_until,
 };
 use crate::{
-    CliError, Connection, GlobalOptions, Output, endpoints::hosts, fleet_file, fleet_secrets,
-    limits::INVITATION_VALIDITY_SECONDS, operation, output::format_time, prompt::Confirmation, recovery_file,
+    CliError, Connection, GlobalOptions, Output,
+    endpoints::hosts::{self, InviteRequest},
+    fleet_file, fleet_secrets,
+    limits::INVITATION_VALIDITY_SECONDS,
+    operation,
+    output::format_time,
+    prompt::Confirmation,
+    recovery_file,
 };
 use bulkhead_agent::check::PlannedHost;
-use bulkhead_control_plane::hosts::endpoints::InviteRequest;
 use bulkhead_hosting::{
     bootstrap::BootstrapMode,
     builds,

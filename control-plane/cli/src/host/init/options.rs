@@ -2,7 +2,7 @@
 
 use crate::{CliError, amount, blueprint, host::join, limits::FIRST_CELL_BYTES_MIN, prompt};
 use bulkhead_agent::machine;
-use bulkhead_control_plane::{limits::hosts::HOSTS_MAX, provision::hosts::rules::CONTROL_PLANE_NODE_COUNT};
+use bulkhead_api::{hosts::CONTROL_PLANE_NODE_COUNT, limits::HOSTS_MAX};
 use bulkhead_hosting::{
     host_dir::{self, HostIdentity},
     protocol::{Host, HostRoles},

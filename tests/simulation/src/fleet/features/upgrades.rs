@@ -12,7 +12,7 @@ use bulkhead_control_plane::{
     directory::record::rollout::{RolloutCriteria, RolloutState},
     rollouts::endpoints::{RolloutStatus, StartRollout},
 };
-use bulkhead_hosting::builds::BuildInfo;
+use bulkhead_hosting::builds::{self, BuildInfo};
 use bulkhead_service::{auth::Token, client::Client};
 use http::Method;
 use std::time::Duration;
@@ -64,7 +64,7 @@ impl Feature for Upgrades {
 pub async fn start_rollout(fleet: &Fleet) {
     let build_info = BuildInfo {
         build: NEW_BUILD.into(),
-        ..BuildInfo::current(format::NEWEST_FORMAT, bulkhead_control_plane::directory::format::NEWEST)
+        ..builds::current_info(format::NEWEST_FORMAT, bulkhead_control_plane::directory::format::NEWEST)
     };
 
     let request = StartRollout {
