@@ -332,7 +332,7 @@ fn listener_options(transport: &TransportSecurity, machine_token: &Token) -> [Li
         connections_max: API_CONNECTIONS_MAX,
         connections_per_source_max: API_CONNECTIONS_MAX,
         // A revoked host must be able to learn that it has to stop.
-        path_for_revoked_clients: Some(crate::hosts::endpoints::REPORT.spec.path),
+        path_for_revoked_clients: Some(bulkhead_api::endpoints::hosts::REPORT.spec.path),
         ..ListenerOptions::new("api")
     };
     [(api, Listener::ControlPlaneApi), (ListenerOptions::new("peer"), Listener::ControlPlanePeer)]

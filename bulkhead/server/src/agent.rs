@@ -9,8 +9,8 @@ use crate::{
 };
 use anyhow::{Context as _, bail};
 use bulkhead_agent::{client::ControlPlaneClient, disks, machine, secrets};
+use bulkhead_api::endpoints::hosts::REGISTER_SERVER;
 use bulkhead_cli::fleet_secrets;
-use bulkhead_control_plane::hosts::endpoints::REGISTER_SERVER;
 use bulkhead_hosting::{
     files::write_if_changed,
     host_dir,

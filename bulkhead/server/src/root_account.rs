@@ -1,18 +1,17 @@
 //! Keeps the account `root` and its access key consistent with the root credentials in the environment.
 
 use anyhow::{Context as _, anyhow};
-use bulkhead_api::{Account, CreateAccount};
+use bulkhead_api::{
+    Account, CreateAccount,
+    endpoints::accounts::{CREATE, DELETE_KEY, ENABLE_KEY, LIST_CUSTOM_KEYS, SET_CUSTOM_KEY, SHOW},
+};
 use bulkhead_cell_limits::standalone::ROOT_ACCOUNT_EMAIL;
 use bulkhead_cli::{
     Connection,
     declarations::{Declaration, secret_digest},
     unattended::{SecretState, fetch_secret_state},
 };
-use bulkhead_control_plane::{
-    accounts::endpoints::{CREATE, DELETE_KEY, ENABLE_KEY, LIST_CUSTOM_KEYS, SET_CUSTOM_KEY, SHOW},
-    directory::rules::standalone::ROOT_ACCOUNT_NAME,
-    secrets,
-};
+use bulkhead_control_plane::{directory::rules::standalone::ROOT_ACCOUNT_NAME, secrets};
 use bulkhead_hosting::{
     files::write_atomically,
     host_dir::{self, HostDir},

@@ -7,5 +7,3 @@ pub mod controller;
 pub mod plan;
 mod read;
 pub mod record;
-
-pub use bulkhead_api::endpoints::accounts as endpoints;

@@ -1,7 +1,7 @@
 //! `/v1/acme`: stores the encrypted state that routers share about their ACME (automatically issued TLS) certificates.
 //! `/v1/dns/challenge`: stores their response to a DNS challenge, for the DNS servers to read.
 
-use super::{command::AcmeCommand, endpoints, read, record::DNS_CHALLENGE_ID};
+use super::{command::AcmeCommand, read, record::DNS_CHALLENGE_ID};
 use crate::{
     context::Context,
     http::{
@@ -13,6 +13,7 @@ use crate::{
     limits::{ACME_ID_BYTES_MAX, ACME_STATE_BYTES_MAX},
 };
 use axum::{Json, extract::State};
+use bulkhead_api::endpoints::acme as endpoints;
 use bulkhead_model::api::control_plane::{AcmeState, DnsChallenge, ReplaceAcmeState};
 use bulkhead_service::access::Role;
 use http::StatusCode;

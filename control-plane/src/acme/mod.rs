@@ -6,5 +6,3 @@ pub mod apply;
 pub mod command;
 pub mod read;
 pub mod record;
-
-pub use bulkhead_api::endpoints::acme as endpoints;

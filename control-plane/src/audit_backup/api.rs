@@ -1,6 +1,6 @@
 //! `/v1/audit/files`: reads and decrypts the files of the audit log's backup.
 
-use super::{endpoints, record::AuditFileRecord};
+use super::record::AuditFileRecord;
 use crate::{
     access::api::audit::{AuditQuery, Filter},
     context::Context,
@@ -13,7 +13,7 @@ use crate::{
     transfers::backups::plan::{open_repository, target},
 };
 use axum::{Extension, Json, extract::State};
-use bulkhead_api::{AuditFile, AuditFileContents, AuditFilePage};
+use bulkhead_api::{AuditFile, AuditFileContents, AuditFilePage, endpoints::audit_backup as endpoints};
 use futures::future::try_join_all;
 
 pub fn routes(routes: Routes) -> Routes {

@@ -12,5 +12,3 @@ mod tests;
 
 /// The name of the job that writes the files.
 pub const JOB_NAME: &str = "audit log backup";
-
-pub use bulkhead_api::endpoints::audit_backup as endpoints;

@@ -1,7 +1,6 @@
 //! `/v1/buckets`: ownership of bucket names, which are unique in the fleet. A cell claims a name before it creates a
 //! bucket, and releases the name after it deletes the bucket.
 
-use super::endpoints;
 use crate::{
     accounts::plan::unsent,
     context::Context,
@@ -23,7 +22,7 @@ use axum::{
     Json,
     extract::{Path, State},
 };
-use bulkhead_api::Bucket;
+use bulkhead_api::{Bucket, endpoints::buckets as endpoints};
 use bulkhead_model::{
     AccountId, ClaimId,
     api::{

@@ -4,5 +4,3 @@ pub mod api;
 pub mod apply;
 pub mod controller;
 pub mod rules;
-
-pub use bulkhead_api::endpoints::buckets as endpoints;

@@ -1,12 +1,9 @@
 //! `/v1/cells/{cell}/recovery`: starts the recovery of a cell that has lost most of its Raft voters, from the newest
 //! surviving copy of its index (metadata database). [`super::controller`] finishes it.
 
-use super::{
-    endpoints,
-    plan::{
-        accounts::{self, AccountCheckError, AccountVerdict},
-        survivors::SurvivorSurvey,
-    },
+use super::plan::{
+    accounts::{self, AccountCheckError, AccountVerdict},
+    survivors::SurvivorSurvey,
 };
 use crate::{
     accounts::api::identities::record_audit_entry,
@@ -21,7 +18,7 @@ use crate::{
     transfers::backups,
 };
 use axum::{Json, extract::State};
-use bulkhead_api::{BlockedAccount, CellRecovery, CellRecoveryPlan};
+use bulkhead_api::{BlockedAccount, CellRecovery, CellRecoveryPlan, endpoints::cell_recovery as endpoints};
 use bulkhead_model::{AccountId, CellId, api::cell::LATEST_RECOVERY};
 use futures::future::try_join_all;
 use http::StatusCode;

@@ -10,5 +10,3 @@ pub mod apply;
 pub mod command;
 pub mod controller;
 mod plan;
-
-pub use bulkhead_api::endpoints::cell_recovery as endpoints;

@@ -2,7 +2,7 @@
 
 use super::{
     command::DeclarationCommand,
-    endpoints, read,
+    read,
     record::{DeclarationId, ProblemRecord},
 };
 use crate::{
@@ -17,6 +17,7 @@ use crate::{
     upgrade,
 };
 use axum::{Json, extract::State};
+use bulkhead_api::endpoints::declarations as endpoints;
 use bulkhead_model::{
     AccountId,
     api::declarations::{AppliedItems, DeclarationStatus, UpdateAppliedItems},

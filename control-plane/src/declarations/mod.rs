@@ -8,5 +8,3 @@ pub mod read;
 pub mod record;
 #[cfg(test)]
 mod tests;
-
-pub use bulkhead_api::endpoints::declarations as endpoints;

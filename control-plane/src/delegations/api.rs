@@ -1,6 +1,5 @@
 //! Issues delegations.
 
-use super::endpoints;
 use crate::{
     context::Context,
     http::{
@@ -14,6 +13,7 @@ use crate::{
     routing::publisher::RoutingPublisher,
 };
 use axum::{Extension, Json, extract::State};
+use bulkhead_api::endpoints::delegations as endpoints;
 use bulkhead_model::{
     AccountId,
     api::delegations::{ACCOUNTS_PER_REQUEST_MAX, DelegationRequest, DelegationResponse},

@@ -3,5 +3,3 @@
 pub mod api;
 #[cfg(test)]
 mod tests;
-
-pub use bulkhead_api::endpoints::delegations as endpoints;

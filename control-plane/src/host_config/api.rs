@@ -1,6 +1,5 @@
 //! `/v1/host-config`: shows and changes the configuration that all hosts share.
 
-use super::endpoints::{self, HostConfigSummary, SetHostConfig, file_digest};
 use crate::{
     context::Context,
     directory::command::host_config::ConfigureHosts,
@@ -14,6 +13,7 @@ use crate::{
     provision::hosts::HostProvisioner,
 };
 use axum::{Json, extract::State};
+use bulkhead_api::endpoints::host_config::{self as endpoints, HostConfigSummary, SetHostConfig, file_digest};
 use bulkhead_hosting::host_config::{DIR_NAME, DistributedConfig, earlier_key_digests, with_local_paths};
 use bulkhead_model::text::format_bytes;
 use std::sync::Arc;

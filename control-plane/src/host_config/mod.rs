@@ -2,5 +2,3 @@
 
 pub mod api;
 pub mod apply;
-
-pub use bulkhead_api::endpoints::host_config as endpoints;

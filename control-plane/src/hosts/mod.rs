@@ -8,5 +8,3 @@ pub mod plan;
 mod read;
 pub mod record;
 pub mod rules;
-
-pub use bulkhead_api::endpoints::hosts as endpoints;

@@ -11,5 +11,4 @@ pub mod openapi;
 pub mod routes;
 pub mod sessions;
 
-pub use bulkhead_api::periods;
 pub use bulkhead_model::api::typed_endpoint as endpoint;

@@ -1,7 +1,6 @@
 //! API handlers for the status and the jobs of this control plane node, and for the replacement of a control plane
 //! node.
 
-use super::endpoints;
 use crate::{
     context::Context,
     directory::{read, rules::cell},
@@ -15,7 +14,7 @@ use axum::{
     Json,
     extract::{Path, State},
 };
-use bulkhead_api::ControlPlaneStatus;
+use bulkhead_api::{ControlPlaneStatus, endpoints::membership as endpoints};
 use bulkhead_model::{
     NodeId,
     api::{

@@ -3,5 +3,3 @@
 pub mod api;
 pub mod controller;
 pub mod outdated_copy;
-
-pub use bulkhead_api::endpoints::membership as endpoints;

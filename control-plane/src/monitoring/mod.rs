@@ -7,5 +7,3 @@ mod plan;
 pub mod read;
 pub mod record;
 pub mod rules;
-
-pub use bulkhead_api::endpoints::monitoring as endpoints;

@@ -1,6 +1,5 @@
 //! `/v1/operations`: progress of long-running work.
 
-use super::endpoints;
 use crate::{
     context::Context,
     directory::{
@@ -16,7 +15,7 @@ use crate::{
     limits::HISTORY_ENTRIES_PER_RESPONSE,
 };
 use axum::{Json, extract::State};
-use bulkhead_api::Operation;
+use bulkhead_api::{Operation, endpoints::operations as endpoints};
 use http::StatusCode;
 
 /// A response with status 202 and the operation that the request has started.

@@ -1,5 +1,3 @@
 //! Long-running operations, which other modules start and whose progress operators can query.
 
 pub mod api;
-
-pub use bulkhead_api::endpoints::operations as endpoints;

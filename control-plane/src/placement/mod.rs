@@ -5,5 +5,3 @@ pub mod apply;
 pub mod controller;
 pub mod plan;
 pub mod rules;
-
-pub use bulkhead_api::endpoints::placement as endpoints;

@@ -15,5 +15,4 @@ pub mod read;
 pub mod rules;
 pub mod snapshot;
 
-pub use bulkhead_api::endpoints::recovery as endpoints;
 pub use controller::DirectoryReconciler;

@@ -1,7 +1,6 @@
 //! `/v1/accounts/{account}/undo-log`, `/restores` and `/timers`: forwards rewind requests to the account's cell, which
 //! stores the undo log and performs the rewind.
 
-use super::endpoints;
 use crate::{
     accounts::api::identities::{cell_error_to_http, record_audit_entry, resolve_account_cell},
     context::Context,
@@ -12,6 +11,7 @@ use axum::{
     Json,
     extract::{Path, State},
 };
+use bulkhead_api::endpoints::rewind as endpoints;
 use bulkhead_model::api::cell::{
     BEGIN_REWIND, BeginRewind, CANCEL_REWIND, CancelRewind, ERASE_HISTORY, EraseHistory, PAUSED_ACTIONS, PLAN_REWIND,
     PausedActions, RESUME_PAUSED_ACTIONS, ResumePausedActions, RewindPlan, RewindPlanRequest, RewindStatus,

@@ -1,5 +1,3 @@
 //! Rewinds accounts to an earlier time. The account's cell performs the rewind by using its undo log.
 
 pub mod api;
-
-pub use bulkhead_api::endpoints::rewind as endpoints;

@@ -2,7 +2,6 @@
 
 use super::{
     command::RolloutCommand,
-    endpoints::{self, RolloutStatus, StartRollout},
     plan::{list_processes, plan_trial_cell},
     rules,
 };
@@ -32,6 +31,7 @@ use crate::{
     },
 };
 use axum::{Json, extract::State};
+use bulkhead_api::endpoints::rollouts::{self as endpoints, RolloutStatus, StartRollout};
 use bulkhead_hosting::{
     builds::{self, BuildInfo, FormatRange},
     host_dir::HostDir,

@@ -7,5 +7,3 @@ pub mod controller;
 mod plan;
 pub mod rules;
 pub mod synthetic_load;
-
-pub use bulkhead_api::endpoints::rollouts as endpoints;

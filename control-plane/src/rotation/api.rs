@@ -1,10 +1,6 @@
 //! `/v1/secrets`: lists and rotates the fleet's secrets. Also rekeys accounts.
 
-use super::{
-    command::UpdateSecrets,
-    endpoints::{self, RotateSecrets, SavedRecoveryFile, Secrets},
-    plan,
-};
+use super::{command::UpdateSecrets, plan};
 use crate::{
     accounts::plan::restrictions::{import_from_cell, synchronize},
     context::Context,
@@ -19,6 +15,7 @@ use crate::{
     },
 };
 use axum::{Json, extract::State};
+use bulkhead_api::endpoints::rotation::{self as endpoints, RotateSecrets, SavedRecoveryFile, Secrets};
 use bulkhead_model::{AccountId, api::cell::REKEY_ACCOUNT};
 use http::StatusCode;
 

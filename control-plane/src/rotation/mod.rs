@@ -6,5 +6,3 @@ pub mod apply;
 pub mod command;
 pub mod controller;
 pub mod plan;
-
-pub use bulkhead_api::endpoints::rotation as endpoints;

@@ -1,9 +1,6 @@
 //! Describes the fleet's secrets, and prepares a rotation.
 
-use super::{
-    command::UpdateSecrets,
-    endpoints::{RotationStatus, SecretInfo, Secrets},
-};
+use super::command::UpdateSecrets;
 use crate::{
     certificate_authority,
     context::Context,
@@ -17,6 +14,7 @@ use crate::{
     provision::{ProvisionError, hosts::HostProvisioner, hosts::rules::ObservedHost},
     secrets::generate_token,
 };
+use bulkhead_api::endpoints::rotation::{RotationStatus, SecretInfo, Secrets};
 use bulkhead_hosting::{
     host_config::DIR_NAME,
     protocol::{FleetSecret, HostReport, Secret},

@@ -3,5 +3,3 @@
 pub mod api;
 pub mod publisher;
 pub mod read;
-
-pub use bulkhead_api::endpoints::routing as endpoints;

@@ -4,7 +4,6 @@
 //! may run other builds.
 
 use super::{
-    endpoints,
     plan::cell_health,
     record::SettingRecord,
     rules::{self, next_step},
@@ -27,7 +26,7 @@ use axum::{
     Extension, Json,
     extract::{Path, State},
 };
-use bulkhead_api::{RollBackSetting, SetSetting, Setting, SettingTarget};
+use bulkhead_api::{RollBackSetting, SetSetting, Setting, SettingTarget, endpoints::settings as endpoints};
 use bulkhead_model::{
     CellId,
     api::control_plane::ProcessSettings,

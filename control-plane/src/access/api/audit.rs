@@ -8,13 +8,12 @@ use crate::{
         account_names,
         error::{ApiResult, HttpError},
         extract::QueryParams,
-        periods,
         routes::AuditCommands,
     },
     limits::HISTORY_ENTRIES_PER_RESPONSE,
 };
 use axum::{Extension, Json, extract::State};
-use bulkhead_api::AuditEntry;
+use bulkhead_api::{AuditEntry, periods};
 use bulkhead_model::{AccountId, Timestamp};
 use bulkhead_raft_store::{StateReader, StoreError};
 use serde::Deserialize;

@@ -5,8 +5,8 @@ pub mod sessions;
 pub mod tenant_changes;
 pub mod tokens;
 
-use super::endpoints;
 use crate::http::routes::Routes;
+use bulkhead_api::endpoints::access as endpoints;
 
 pub fn routes(routes: Routes) -> Routes {
     routes

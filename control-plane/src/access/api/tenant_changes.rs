@@ -8,12 +8,11 @@ use crate::{
         account_names,
         error::{ApiResult, HttpError},
         extract::QueryParams,
-        periods,
     },
     limits::{CONCURRENT_JOURNAL_SEARCHES, OPERATIONS_KEPT},
 };
 use axum::{Json, extract::State};
-use bulkhead_api::{CellState, OperationKind};
+use bulkhead_api::{CellState, OperationKind, periods};
 use bulkhead_model::{
     AccountId, CellId, Epoch,
     api::audit::{AuditQuery, AuditQueryResult},

@@ -18,7 +18,6 @@ mod withdrawn;
 
 use super::{
     command::CustomKeyCommand,
-    endpoints,
     plan::{self, account_sync, urls},
 };
 use crate::{
@@ -38,7 +37,7 @@ use crate::{
     secrets,
 };
 use axum::{Json, extract::State};
-use bulkhead_api::{Account, CreateAccount, CreatedAccount, PlacementExplanation};
+use bulkhead_api::{Account, CreateAccount, CreatedAccount, PlacementExplanation, endpoints::accounts as endpoints};
 use bulkhead_model::{
     AccountId, AccountLimits, CellId,
     api::{

@@ -3,10 +3,6 @@
 
 use super::{identities::record_audit_entry, root_session::RootSession};
 use crate::{
-    accounts::endpoints::{
-        AccountResources, BucketSettings, DefaultRetention, DefaultRetentionMode, ResourceChange, ResourceSelection,
-        SELECTED_RESOURCES_MAX,
-    },
     context::Context,
     http::{
         error::{ApiResult, HttpError},
@@ -17,6 +13,10 @@ use crate::{
 use axum::{
     Json,
     extract::{Path, State},
+};
+use bulkhead_api::endpoints::accounts::{
+    AccountResources, BucketSettings, DefaultRetention, DefaultRetentionMode, ResourceChange, ResourceSelection,
+    SELECTED_RESOURCES_MAX,
 };
 use bulkhead_model::api::{import::BucketImport, usage::BucketQuota};
 use bytes::Bytes;

@@ -1,11 +1,12 @@
 //! Tells `bulkhead apply` which regions were withdrawn from an account.
 
 use super::identities::resolve_account_cell;
-use crate::{accounts::endpoints::WithdrawnResources, context::Context, directory::read, http::error::ApiResult};
+use crate::{context::Context, directory::read, http::error::ApiResult};
 use axum::{
     Json,
     extract::{Path, State},
 };
+use bulkhead_api::endpoints::accounts::WithdrawnResources;
 use bulkhead_model::restrictions::Restriction;
 
 pub async fn show(State(cx): State<Context>, Path(account): Path<String>) -> ApiResult<WithdrawnResources> {

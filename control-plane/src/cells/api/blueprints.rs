@@ -2,7 +2,6 @@
 
 use super::read_cell_record;
 use crate::{
-    cells::endpoints::CellBlueprint,
     context::Context,
     directory::{command::Command, read, record::placement::CellPurpose},
     http::{
@@ -12,6 +11,7 @@ use crate::{
     provision::{ProvisionError, temporary},
 };
 use axum::{Json, extract::State};
+use bulkhead_api::endpoints::cells::CellBlueprint;
 use bulkhead_hosting::files::to_toml;
 use bulkhead_model::{Blueprint, CellId};
 

@@ -7,7 +7,6 @@ use crate::{
     accounts::api::identities::{cell_error_to_http, record_audit_entry},
     cell_client::CellError,
     cells::{
-        endpoints,
         plan::fetch_chunk_reports,
         rules::disks::{check_disk_removable, tolerates_failed_disks},
     },
@@ -22,7 +21,7 @@ use axum::{
     Json,
     extract::{Path, State},
 };
-use bulkhead_api::CellNode;
+use bulkhead_api::{CellNode, endpoints::cells as endpoints};
 use bulkhead_model::{
     CellId,
     api::cell::{ADD_DISK, AddDisk, NodeDisk, NodeDiskState, REMOVE_DISK, REPLACE_DISK, RemoveDisk, ReplaceDisk},

@@ -9,10 +9,7 @@ mod last_certification;
 pub mod lifecycle_rules;
 pub mod quarantine;
 
-use super::{
-    apply::lifecycle::never_certified_rejection,
-    endpoints::{self, ProvisionerInfo},
-};
+use super::apply::lifecycle::never_certified_rejection;
 use crate::{
     cell_client::{CellError, disks::compare_disk_latencies},
     context::Context,
@@ -40,7 +37,10 @@ use axum::{
     extract::{Path, State},
     response::{IntoResponse as _, Response},
 };
-use bulkhead_api::{Cell, CellLoad, CellNodeJobs, CellState, CellStorage, ClosedBy, ReplaceStep, StampCell};
+use bulkhead_api::{
+    Cell, CellLoad, CellNodeJobs, CellState, CellStorage, ClosedBy, ReplaceStep, StampCell,
+    endpoints::cells::{self as endpoints, ProvisionerInfo},
+};
 use bulkhead_model::{CellId, NodeId, text};
 use bulkhead_raft_store::StoreError;
 use bytes::Bytes;

@@ -11,12 +11,7 @@ use crate::{
         read::hosts::revoked_keys,
         record::hosts::{HostRecord, MaintenanceState},
     },
-    hosts::{
-        endpoints::{ENROL, JOIN_REQUIREMENTS},
-        read,
-        record::Invitation,
-        rules::check_invitation,
-    },
+    hosts::{read, record::Invitation, rules::check_invitation},
     http::{
         access::token_digest,
         error::{ApiResult, HttpError},
@@ -30,7 +25,10 @@ use axum::{
     extract::{DefaultBodyLimit, State},
     routing::post,
 };
-use bulkhead_api::Role;
+use bulkhead_api::{
+    Role,
+    endpoints::hosts::{ENROL, JOIN_REQUIREMENTS},
+};
 use bulkhead_hosting::protocol::{
     EnrolRequest, EnrolResponse, FleetSecret, JoinRequirements, JoinRequirementsRequest, MachineHardware, Secret,
 };

@@ -6,7 +6,7 @@ mod roles;
 mod standalone;
 pub mod supervisors;
 
-use super::{endpoints, plan::describe_hosts};
+use super::plan::describe_hosts;
 use crate::{
     context::Context,
     directory::{
@@ -15,7 +15,6 @@ use crate::{
         read,
         record::hosts::MaintenanceState,
     },
-    hosts::endpoints::{InviteRequest, ReplaceHostRequest},
     http::{
         access::{HOST_CALLER_PREFIX, token_digest},
         error::{ApiResult, HttpError},
@@ -33,6 +32,7 @@ use axum::{
     Json,
     extract::{Path, State},
 };
+use bulkhead_api::endpoints::hosts::{self as endpoints, InviteRequest, ReplaceHostRequest};
 use bulkhead_hosting::protocol::{Host, HostReport, InviteResponse, ReportResponse, Secret, is_standalone_az};
 use bulkhead_model::{Az, HostName, NodeId};
 use bulkhead_service::tls;

@@ -10,7 +10,6 @@ use crate::{
         record::Cell,
         rules::cell::has_address,
     },
-    hosts::endpoints::RevocationProgress,
     http::{
         error::{ApiResult, HttpError},
         extract::{self, QueryParams},
@@ -21,6 +20,7 @@ use axum::{
     Json,
     extract::{Path, State},
 };
+use bulkhead_api::endpoints::hosts::RevocationProgress;
 use bulkhead_hosting::{
     protocol::{Host, NodeRef, ports},
     readiness::is_ready,

@@ -6,13 +6,13 @@ pub(crate) mod slo;
 pub mod targets;
 pub mod usage;
 
-use super::{endpoints, plan};
+use super::plan;
 use crate::{
     context::Context,
     http::{error::ApiResult, routes::Routes},
 };
 use axum::{Json, extract::State};
-use bulkhead_api::health::HealthReport;
+use bulkhead_api::{endpoints::monitoring as endpoints, health::HealthReport};
 
 pub fn routes(routes: Routes) -> Routes {
     routes

@@ -6,13 +6,13 @@ use crate::{
     http::{
         error::{ApiResult, HttpError},
         extract::PathId,
-        periods,
     },
 };
 use axum::{
     Json,
     extract::{Query, State},
 };
+use bulkhead_api::periods;
 use bulkhead_model::{
     AccountId, CellId, Timestamp,
     api::{

@@ -4,7 +4,6 @@
 mod tests;
 
 use super::{
-    endpoints,
     plan::{
         cells,
         headroom::{NO_BLUEPRINT, blueprint_to_stamp, fleet_headroom},
@@ -17,7 +16,7 @@ use crate::{
     http::{error::ApiResult, routes::Routes},
 };
 use axum::{Json, extract::State};
-use bulkhead_api::{CellState, ClosedBy, DimensionUsage, FleetCell, FleetOverview};
+use bulkhead_api::{CellState, ClosedBy, DimensionUsage, FleetCell, FleetOverview, endpoints::placement as endpoints};
 use bulkhead_model::{CellId, api::control_plane::ResourceKind};
 
 pub fn routes(routes: Routes) -> Routes {

@@ -3,10 +3,7 @@
 
 pub mod write_off;
 
-use super::{
-    endpoints,
-    snapshot::{self, SnapshotError},
-};
+use super::snapshot::{self, SnapshotError};
 use crate::{
     accounts::command::MergeRestrictions,
     context::Context,
@@ -28,7 +25,7 @@ use axum::{
     extract::State,
     response::{IntoResponse as _, Response},
 };
-use bulkhead_api::RecoveryStatus;
+use bulkhead_api::{RecoveryStatus, endpoints::recovery as endpoints};
 use bulkhead_hosting::bootstrap::CellNodeAddress;
 use bulkhead_model::{ClaimId, restrictions::Restriction};
 use bulkhead_raft_store::View;

@@ -4,7 +4,6 @@
 
 pub mod dns;
 
-use super::endpoints;
 use crate::{
     context::Context,
     directory::{
@@ -26,6 +25,7 @@ use axum::{
     extract::State,
     response::{IntoResponse as _, Response},
 };
+use bulkhead_api::endpoints::routing as endpoints;
 use bulkhead_model::{
     Timestamp,
     api::{

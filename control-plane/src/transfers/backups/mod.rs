@@ -15,5 +15,3 @@ pub mod rules;
 mod temporary_cell_tests;
 #[cfg(test)]
 pub mod tests;
-
-pub use bulkhead_api::endpoints::backups as endpoints;

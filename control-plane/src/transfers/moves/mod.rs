@@ -7,5 +7,3 @@ pub mod controller;
 pub(crate) mod plan;
 pub mod read;
 pub mod rules;
-
-pub use bulkhead_api::endpoints::moves as endpoints;

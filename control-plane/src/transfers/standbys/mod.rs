@@ -7,5 +7,3 @@ pub mod controller;
 pub(crate) mod plan;
 mod read;
 pub mod record;
-
-pub use bulkhead_api::endpoints::standbys as endpoints;

@@ -4,7 +4,6 @@ pub mod damage;
 
 use super::{
     command::BackupCommand,
-    endpoints,
     plan::{self, expiry, history, open_repository, propose, start_backups, target, target_check},
     rules,
 };
@@ -28,7 +27,7 @@ use crate::{
 use axum::{Json, extract::State};
 use bulkhead_api::{
     BackupOverview, BackupProgress, BackupRestore, BackupRestoreRequest, BackupScope, BackupTarget, RestoreOutcome,
-    StoredBackups,
+    StoredBackups, endpoints::backups as endpoints,
 };
 use bulkhead_model::AccountId;
 use bulkhead_worker::backups::repository::{BackupError, BackupListing, BackupRepository};

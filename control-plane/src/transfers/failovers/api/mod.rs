@@ -20,12 +20,11 @@ use crate::{
         standbys::{
             api::{copies, is_current_cell_down, propose, require_account},
             command::StandbyCommand,
-            endpoints,
         },
     },
 };
 use axum::{Json, extract::State};
-use bulkhead_api::{AccountMove, FailoverRequest};
+use bulkhead_api::{AccountMove, FailoverRequest, endpoints::standbys as endpoints};
 use bulkhead_model::{AccountId, CellId};
 use bulkhead_transfer::AccountPresence;
 

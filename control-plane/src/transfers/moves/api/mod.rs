@@ -3,7 +3,7 @@
 
 mod successors;
 
-use super::{command::MoveCommand, endpoints, plan};
+use super::{command::MoveCommand, plan};
 use crate::{
     cells::{
         self,
@@ -27,6 +27,7 @@ use crate::{
 use axum::{Json, extract::State};
 use bulkhead_api::{
     AccountMove, Cell, CellState, KeptCopy, MoveOverview, MoveProgress, MoveRequest, MoveState, ProposedMove,
+    endpoints::moves as endpoints,
 };
 use bulkhead_model::{AccountId, CellId};
 use bulkhead_transfer::{AccountPresence, MoveEvent, MoveStep, call::AccountStatus};

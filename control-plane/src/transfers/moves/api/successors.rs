@@ -19,13 +19,13 @@ use crate::{
     },
     operations::{self, api::AcceptedResponse},
     placement::plan::{cells, headroom},
-    transfers::moves::{
-        self,
-        endpoints::{StampSuccessor, SuccessorPlan},
-    },
+    transfers::moves,
 };
 use axum::{Json, extract::State};
-use bulkhead_api::{BackupScope, CellState};
+use bulkhead_api::{
+    BackupScope, CellState,
+    endpoints::moves::{StampSuccessor, SuccessorPlan},
+};
 use bulkhead_hosting::files::to_toml;
 use bulkhead_model::{CellId, api::control_plane::ResourceAmounts};
 use bulkhead_raft_store::{StateReader, StoreError};

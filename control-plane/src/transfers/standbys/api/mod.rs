@@ -6,7 +6,7 @@ mod target;
 pub mod unsent;
 mod written_off;
 
-use super::{command::StandbyCommand, endpoints};
+use super::command::StandbyCommand;
 use crate::{
     accounts::plan::{account_sync::deliver_account_state, lost_changes, restrictions},
     context::Context,
@@ -33,7 +33,7 @@ use axum::{
     Json,
     extract::{Path, State},
 };
-use bulkhead_api::{AddStandby, Failover, SetRegions, Standby, StandbyState};
+use bulkhead_api::{AddStandby, Failover, SetRegions, Standby, StandbyState, endpoints::standbys as endpoints};
 use bulkhead_model::{AccountId, CellId, restrictions::Restriction};
 use bulkhead_raft_store::{StateReader, StoreError};
 use bulkhead_service::env::Clock;

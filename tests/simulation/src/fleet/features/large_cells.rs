@@ -16,9 +16,10 @@ use crate::{
     net::HostId,
 };
 use async_trait::async_trait;
+use bulkhead_api::endpoints::rollouts::RolloutStatus;
 use bulkhead_cell_chunks::{ChunkId, ChunkStore, Topology};
 use bulkhead_cell_index::format;
-use bulkhead_control_plane::{directory::record::rollout::RolloutState, rollouts::endpoints::RolloutStatus};
+use bulkhead_control_plane::directory::record::rollout::RolloutState;
 use bulkhead_model::NodeId;
 use bulkhead_raft_store::Replica;
 use std::collections::{BTreeMap, BTreeSet};

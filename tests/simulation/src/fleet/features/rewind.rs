@@ -10,7 +10,7 @@ use crate::fleet::{
     steps::{ACCOUNT_COUNT, Step},
 };
 use async_trait::async_trait;
-use bulkhead_control_plane::http::periods::format_with_millis;
+use bulkhead_api::periods::format_with_millis;
 use bulkhead_model::{Timestamp, api::cell::UndoLogStatus};
 use std::cell::{Cell, RefCell};
 

@@ -4,7 +4,7 @@
 use super::{Action, Actor, Feature};
 use crate::fleet::{programs::cell_key_file, run::Fleet, steps::Step};
 use async_trait::async_trait;
-use bulkhead_control_plane::rotation::endpoints::Secrets;
+use bulkhead_api::endpoints::rotation::Secrets;
 use std::fs;
 
 const ROTATE_STEP: &str = "rotate-secrets";

@@ -7,11 +7,9 @@ use crate::{
     host::TOKEN,
 };
 use async_trait::async_trait;
+use bulkhead_api::endpoints::rollouts::{RolloutStatus, StartRollout};
 use bulkhead_cell_index::format;
-use bulkhead_control_plane::{
-    directory::record::rollout::{RolloutCriteria, RolloutState},
-    rollouts::endpoints::{RolloutStatus, StartRollout},
-};
+use bulkhead_control_plane::directory::record::rollout::{RolloutCriteria, RolloutState};
 use bulkhead_hosting::builds::{self, BuildInfo};
 use bulkhead_service::{auth::Token, client::Client};
 use http::Method;

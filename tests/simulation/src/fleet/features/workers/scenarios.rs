@@ -17,8 +17,7 @@ use crate::{
     host::CrashKind,
     net::{CLIENT_HOST, HostId},
 };
-use bulkhead_api::StoredBackups;
-use bulkhead_control_plane::http::periods::format_with_millis;
+use bulkhead_api::{StoredBackups, periods::format_with_millis};
 use bulkhead_model::Timestamp;
 use bulkhead_worker::limits::workers::WORKER_DOWN_TIMEOUT;
 use futures::future::join;
