@@ -453,14 +453,11 @@ fn parse_body<A: DeserializeOwned>(body: &[u8]) -> Result<A, ClientError> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::endpoints::standbys;
+    use crate::{endpoints::standbys, tests::serve};
     use axum::{Json, Router, routing::post};
     use bulkhead_api::AbandonedVersions;
     use bulkhead_model::api::typed_endpoint::Endpoint;
-    use bulkhead_service::{
-        Env,
-        http::{self as http_server, ListenerOptions},
-    };
+    use bulkhead_service::Env;
     use http::StatusCode;
     use std::time::Duration;
 
@@ -494,15 +491,9 @@ mod tests {
             Router::new().route("/", post(async move || (status, Json(error))))
         };
 
-        let serve = async |routes| {
-            http_server::serve(&env, loopback(0), ListenerOptions::new("api"), routes)
-                .await
-                .expect("a free port")
-                .address
-        };
-        let partitioned = serve(responding_with(StatusCode::SERVICE_UNAVAILABLE, UNAVAILABLE_CODE)).await;
-        let outcome_unknown = serve(responding_with(StatusCode::SERVICE_UNAVAILABLE, "outcome_unknown")).await;
-        let healthy = serve(Router::new().route("/", post(async || Json(7)))).await;
+        let partitioned = serve(&env, responding_with(StatusCode::SERVICE_UNAVAILABLE, UNAVAILABLE_CODE)).await;
+        let outcome_unknown = serve(&env, responding_with(StatusCode::SERVICE_UNAVAILABLE, "outcome_unknown")).await;
+        let healthy = serve(&env, Router::new().route("/", post(async || Json(7)))).await;
         let send_change = async |addresses: [SocketAddr; 2]| {
             let connection = Connection::new(Client::new(None, None), addresses.to_vec(), Path::new("token"));
             connection.call(Endpoint::<(), u64>::post("/", "")).await.map_err(|error| error.to_string())
@@ -528,9 +519,8 @@ mod tests {
         };
         let env = Env::for_tests(1);
         let routes = Router::new().fallback(respond_after_an_hour);
-        let server =
-            http_server::serve(&env, loopback(0), ListenerOptions::new("api"), routes).await.expect("a free port");
-        let connection = Connection::new(Client::new(None, None), vec![server.address], Path::new("token"));
+        let address = serve(&env, routes).await;
+        let connection = Connection::new(Client::new(None, None), vec![address], Path::new("token"));
 
         connection.call(standbys::ABANDON_UNSENT.with_ids(&"acme")).await.expect("a response");
         let result = connection.call(Endpoint::<(), AbandonedVersions>::post("/", "")).await;
@@ -543,9 +533,8 @@ mod tests {
         let env = Env::for_tests(1);
         for (status, expected) in [(StatusCode::NOT_FOUND, Some(None)), (StatusCode::SERVICE_UNAVAILABLE, None)] {
             let routes = Router::new().fallback(async move || status);
-            let server =
-                http_server::serve(&env, loopback(0), ListenerOptions::new("api"), routes).await.expect("a free port");
-            let connection = Connection::new(Client::new(None, None), vec![server.address], Path::new("token"));
+            let address = serve(&env, routes).await;
+            let connection = Connection::new(Client::new(None, None), vec![address], Path::new("token"));
 
             let result = connection.call_optional(Endpoint::<(), u64>::get("/", "").into()).await;
 

@@ -8,8 +8,17 @@ use super::{
     Arguments,
     output::{Output, format_time, key_value_lines, render_table},
 };
+use crate::server_code::loopback;
 use bulkhead_model::Timestamp;
+use bulkhead_service::{Env, http::ListenerOptions};
 use clap::{Command, CommandFactory as _, Parser as _};
+use std::net::SocketAddr;
+
+/// Serves a mock API on a free port.
+pub async fn serve(env: &Env, routes: axum::Router) -> SocketAddr {
+    let server = bulkhead_service::http::serve(env, loopback(0), ListenerOptions::new("api"), routes).await;
+    server.expect("a free port").address
+}
 
 fn collect_subcommands(command: &Command, path: &str, commands: &mut Vec<(String, Command)>) {
     for child in command.get_subcommands().filter(|child| child.get_name() != "help") {

@@ -333,12 +333,14 @@ mod tests {
     use crate::server_code::{Config, ProvisionConfig};
     use bulkhead_service::{config, env::Clock};
 
+    const OPTIONS: ConfigOptions =
+        ConfigOptions { waive_certification: true, headroom_floor_percent: 0, allow_remote_clients: false };
+
     #[test]
     fn generated_control_plane_config_is_valid() {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let layout = FleetLayout::resolve(dir.path(), Some(9500)).expect("the layout of a new directory is valid");
-        let options =
-            ConfigOptions { waive_certification: true, headroom_floor_percent: 50, allow_remote_clients: false };
+        let options = ConfigOptions { headroom_floor_percent: 50, ..OPTIONS };
         write(&layout, None, options, &Rng::from_seed(1)).expect("writable");
 
         let config: Config = config::load(&layout.file_path("control-plane.toml")).expect("valid");
@@ -371,9 +373,7 @@ mod tests {
         let layout = FleetLayout::resolve(dir.path(), Some(9500)).expect("the layout of a new directory is valid");
         let file = layout.file_path("control-plane.toml");
         let write_and_read_undelete_days = || {
-            let options =
-                ConfigOptions { waive_certification: true, headroom_floor_percent: 0, allow_remote_clients: false };
-            write(&layout, None, options, &Rng::from_seed(1)).expect("writable");
+            write(&layout, None, OPTIONS, &Rng::from_seed(1)).expect("writable");
             config::load::<Config>(&file).expect("valid").undelete_days
         };
 
@@ -394,9 +394,7 @@ mod tests {
         let layout = FleetLayout::resolve(dir.path(), Some(9500))
             .and_then(|layout| layout.with_control_plane_count(Some(3)))
             .expect("a new directory accepts three control plane nodes");
-        let options =
-            ConfigOptions { waive_certification: true, headroom_floor_percent: 0, allow_remote_clients: false };
-        write(&layout, None, options, &Rng::from_seed(1)).expect("writable");
+        write(&layout, None, OPTIONS, &Rng::from_seed(1)).expect("writable");
 
         let load = |name: &str| config::load::<Config>(&layout.file_path(name)).expect("valid");
         let configs = ["control-plane.toml", "control-plane-2.toml", "control-plane-3.toml"].map(load);
@@ -419,17 +417,8 @@ mod tests {
         let layout = FleetLayout::resolve(dir.path(), Some(9500)).expect("the layout of a new directory is valid");
         assert!(!is_certification_waived(&layout));
         for uncertified in [true, false] {
-            write(
-                &layout,
-                None,
-                ConfigOptions {
-                    waive_certification: uncertified,
-                    headroom_floor_percent: 0,
-                    allow_remote_clients: false,
-                },
-                &Rng::from_os(),
-            )
-            .expect("writable");
+            write(&layout, None, ConfigOptions { waive_certification: uncertified, ..OPTIONS }, &Rng::from_os())
+                .expect("writable");
             assert_eq!(is_certification_waived(&layout), uncertified);
         }
     }
@@ -441,9 +430,7 @@ mod tests {
         certificates::create_for_mutual_tls(&layout, &Clock::system()).expect("writable");
         certificates::create_for_s3(&layout, &Clock::system()).expect("writable");
 
-        let options =
-            ConfigOptions { waive_certification: true, headroom_floor_percent: 0, allow_remote_clients: false };
-        write(&layout, None, options, &Rng::from_seed(1)).expect("writable");
+        write(&layout, None, OPTIONS, &Rng::from_seed(1)).expect("writable");
         let config: Config = config::load(&layout.file_path("control-plane.toml")).expect("valid");
         assert!(config.tls.is_some() && config.tls == layout.mutual_tls_files());
 

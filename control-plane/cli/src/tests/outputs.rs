@@ -1,14 +1,11 @@
 //! Runs commands against a mock control plane that serves the fixed responses in `responses.json`.
 
-use super::assert_snapshot;
-use crate::{Arguments, GlobalOptions, format_error_message, run, server_code::loopback};
+use super::{assert_snapshot, serve};
+use crate::{Arguments, GlobalOptions, format_error_message, run};
 use axum::{Json, Router, extract::Query, routing::get};
 use bulkhead_api::AuditEntry;
 use bulkhead_model::{AccountId, Timestamp};
-use bulkhead_service::{
-    Env,
-    http::{self as http_server, ListenerOptions},
-};
+use bulkhead_service::Env;
 use clap::Parser as _;
 use http::{StatusCode, Uri};
 use serde_json::Value;
@@ -33,10 +30,7 @@ impl Fixture {
         let data = tempfile::tempdir().expect("a temporary directory");
         std::fs::write(data.path().join("admin.token"), "t".repeat(64)).expect("writable");
 
-        let address = http_server::serve(&env, loopback(0), ListenerOptions::new("api"), routes)
-            .await
-            .expect("a free port")
-            .address;
+        let address = serve(&env, routes).await;
         let global_options = GlobalOptions {
             data: data.path().to_owned(),
             endpoint: Some(format!("http://{address}")),
