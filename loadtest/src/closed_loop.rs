@@ -8,6 +8,7 @@ use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use std::{
     collections::BTreeMap,
+    ops::Range,
     sync::Arc,
     time::{Duration, Instant},
 };
@@ -18,6 +19,13 @@ use tokio::task::JoinSet;
 pub struct RunTiming {
     pub ramp_up: Duration,
     pub measuring_window: Duration,
+}
+
+impl RunTiming {
+    /// A window that follows a ramp-up of a quarter of its length.
+    pub fn with_ramp_up(measuring_window: Duration) -> Self {
+        Self { ramp_up: measuring_window / 4, measuring_window }
+    }
 }
 
 /// The result of one operation.
@@ -31,6 +39,24 @@ pub struct OperationResult {
 
 /// The prefix of the error of a read that returned unexpected content.
 pub const WRONG_BYTES_ERROR: &str = "wrong bytes";
+
+/// Checks counted errors for reads with unexpected content.
+///
+/// # Errors
+/// Fails if there was such a read.
+pub fn check_no_wrong_reads<'a>(errors: impl IntoIterator<Item = (&'a String, &'a u64)>) -> anyhow::Result<()> {
+    let wrong_reads: u64 =
+        errors.into_iter().filter(|(error, _)| error.starts_with(WRONG_BYTES_ERROR)).map(|(_, count)| count).sum();
+    anyhow::ensure!(wrong_reads == 0, "{wrong_reads} reads returned wrong bytes");
+    Ok(())
+}
+
+/// Adds the counts of errors in `other` to `total`.
+pub fn add_error_counts(total: &mut BTreeMap<String, u64>, other: &BTreeMap<String, u64>) {
+    for (error, count) in other {
+        *total.entry(error.clone()).or_default() += count;
+    }
+}
 
 impl From<Outcome<Result<u64, ContentMismatch>>> for OperationResult {
     fn from(outcome: Outcome<Result<u64, ContentMismatch>>) -> Self {
@@ -63,27 +89,20 @@ impl<R> TimedResult<R> {
 }
 
 /// Results of the measuring window.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Default)]
 pub struct WindowStats {
     pub successful_operations: u64,
     pub bytes: u64,
     pub seconds: f64,
     pub latency: LatencyHistogram,
     pub errors: BTreeMap<String, u64>,
+    /// The errors of operations that finished before or after the window.
+    pub errors_outside_window: BTreeMap<String, u64>,
+    /// The latencies of all operations that ran during the window, including those that finished after it.
+    pub overlapping_latency: LatencyHistogram,
 }
 
 impl WindowStats {
-    /// Returns stats in which no operation has been recorded.
-    pub fn empty() -> Self {
-        Self {
-            successful_operations: 0,
-            bytes: 0,
-            seconds: 0.0,
-            latency: LatencyHistogram::default(),
-            errors: BTreeMap::new(),
-        }
-    }
-
     /// Successful operations per second.
     pub fn per_second(&self) -> f64 {
         if self.seconds > 0.0 { self.successful_operations as f64 / self.seconds } else { 0.0 }
@@ -101,14 +120,34 @@ impl WindowStats {
         }
     }
 
-    /// Adds the counts of `other`. `seconds` stays the same.
+    fn record_timed(&mut self, operation: TimedResult, window: &Range<Instant>) {
+        let latency = operation.latency();
+        if operation.ended_at >= window.start {
+            self.overlapping_latency.record(latency);
+        }
+
+        if window.contains(&operation.ended_at) {
+            self.record(operation.result, latency);
+        } else if let Some(error) = operation.result.error {
+            *self.errors_outside_window.entry(error).or_default() += 1;
+        }
+    }
+
+    /// Counts the errors before and after the window as errors of the window.
+    pub fn with_all_errors(mut self) -> Self {
+        add_error_counts(&mut self.errors, &std::mem::take(&mut self.errors_outside_window));
+        self
+    }
+
+    /// Adds the counts and the time of `other`.
     pub fn add(&mut self, other: &Self) {
         self.successful_operations += other.successful_operations;
         self.bytes += other.bytes;
+        self.seconds += other.seconds;
         self.latency.merge(&other.latency);
-        for (error, count) in &other.errors {
-            *self.errors.entry(error.clone()).or_default() += count;
-        }
+        self.overlapping_latency.merge(&other.overlapping_latency);
+        add_error_counts(&mut self.errors, &other.errors);
+        add_error_counts(&mut self.errors_outside_window, &other.errors_outside_window);
     }
 }
 
@@ -123,7 +162,7 @@ pub async fn run_closed_loop<W: LoadWorker>(
     let window_end = window_start + timing.measuring_window;
     let mut tasks = JoinSet::new();
     for worker in workers {
-        spawn_worker(&mut tasks, Box::pin(run_worker_in_window(worker, window_start, window_end)));
+        spawn_worker(&mut tasks, Box::pin(run_worker_in_window(worker, window_start..window_end)));
     }
 
     tokio::time::sleep_until(window_start.into()).await;
@@ -131,7 +170,7 @@ pub async fn run_closed_loop<W: LoadWorker>(
     tokio::time::sleep_until(window_end.into()).await;
     on_window_boundary();
 
-    let mut total = WindowStats::empty();
+    let mut total = WindowStats::default();
     while let Some(stats) = tasks.join_next().await {
         total.add(&stats.expect("a worker does not panic and is not aborted"));
     }
@@ -179,16 +218,9 @@ fn spawn_worker(tasks: &mut JoinSet<WindowStats>, worker: BoxFuture<'static, Win
     tasks.spawn(worker);
 }
 
-async fn run_worker_in_window<W: LoadWorker>(worker: W, window_start: Instant, window_end: Instant) -> WindowStats {
-    let mut stats = WindowStats::empty();
-    let record = |operation: TimedResult| {
-        if (window_start..window_end).contains(&operation.ended_at) {
-            let latency = operation.latency();
-            stats.record(operation.result, latency);
-        }
-    };
-
-    run_worker(worker, None, |now| now >= window_end, record).await;
+async fn run_worker_in_window<W: LoadWorker>(worker: W, window: Range<Instant>) -> WindowStats {
+    let mut stats = WindowStats::default();
+    run_worker(worker, None, |now| now >= window.end, |operation| stats.record_timed(operation, &window)).await;
     stats
 }
 
@@ -242,6 +274,29 @@ mod tests {
         assert!(stats.errors["503 SlowDown"] > 0);
         assert!(stats.latency.quantile_ms(0.0) >= 10.0, "{} ms", stats.latency.quantile_ms(0.0));
         assert_eq!(boundary_calls, 2);
+    }
+
+    #[test]
+    fn request_that_outlasts_the_window_counts_for_latency_and_errors_but_not_for_the_rate() {
+        let origin = clock::now();
+        let at = |seconds| origin + Duration::from_secs(seconds);
+        let request = |start, end, error: Option<&str>| TimedResult {
+            started_at: at(start),
+            ended_at: at(end),
+            result: OperationResult { bytes: 0, error: error.map(str::to_owned) },
+        };
+
+        let mut stats = WindowStats::default();
+        for request in [request(0, 1, None), request(2, 3, None), request(3, 14, None), request(4, 6, Some("503"))] {
+            stats.record_timed(request, &(at(2)..at(5)));
+        }
+
+        assert_eq!(stats.successful_operations, 1);
+        assert!(stats.errors.is_empty());
+        let stats = stats.with_all_errors();
+        assert_eq!(stats.errors, BTreeMap::from([("503".to_owned(), 1)]));
+        assert_eq!(stats.overlapping_latency.count(), 3);
+        assert!(stats.overlapping_latency.max_ms() >= 11_000.0);
     }
 
     #[tokio::test]

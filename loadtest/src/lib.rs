@@ -24,7 +24,6 @@ pub mod load;
 pub mod machine;
 pub mod null_server;
 pub mod oracle;
-pub mod populate;
 pub mod program;
 pub mod report;
 pub mod resource_meter;

@@ -1,8 +1,9 @@
 //! Formats benchmark results as a table and as JSON, and parses and formats sizes.
 
 use crate::closed_loop::{OperationResult, WindowStats};
+use anyhow::Context as _;
 use serde::Serialize;
-use std::{collections::BTreeMap, fmt, time::Duration};
+use std::{collections::BTreeMap, fmt, path::Path, time::Duration};
 
 /// One row of a benchmark's result table.
 #[derive(Debug, Clone, Serialize)]
@@ -160,6 +161,15 @@ impl fmt::Display for RequestLatencySummary {
         )?;
         self.errors.iter().try_for_each(|(error, count)| write!(f, "; {count} x {error}"))
     }
+}
+
+/// Writes results to the file of a `--json` option, if it was given.
+///
+/// # Errors
+/// Fails if the file cannot be written.
+pub fn write_json(path: Option<&Path>, results: &(impl Serialize + ?Sized)) -> anyhow::Result<()> {
+    let Some(path) = path else { return Ok(()) };
+    std::fs::write(path, serde_json::to_vec_pretty(results)?).with_context(|| format!("writing {}", path.display()))
 }
 
 /// A duration in milliseconds, with fractions.

@@ -10,10 +10,11 @@ use crate::{
 };
 use std::{
     path::{Path, PathBuf},
-    time::{Duration, Instant},
+    time::Instant,
 };
 
 /// The processes and the data directory to measure.
+#[derive(Debug, Clone)]
 pub struct ResourceMeter {
     server_pids: Vec<u32>,
     data_dir: Option<PathBuf>,
@@ -39,14 +40,10 @@ impl ResourceMeter {
         Self { server_pids, data_dir: data_dir.map(Path::to_owned) }
     }
 
-    /// Runs `workers` in a closed loop for `window`, after a ramp-up of a quarter of that time. Returns the results and
-    /// the resources used.
-    pub async fn measure<W: LoadWorker>(&self, workers: Vec<W>, window: Duration) -> (WindowStats, ResourceCost) {
+    /// Runs `workers` in a closed loop. Returns the results and the resources used.
+    pub async fn measure<W: LoadWorker>(&self, workers: Vec<W>, timing: RunTiming) -> (WindowStats, ResourceCost) {
         let mut readings = Vec::with_capacity(2);
-        let stats = run_closed_loop(workers, RunTiming { ramp_up: window / 4, measuring_window: window }, || {
-            readings.push(self.read())
-        })
-        .await;
+        let stats = run_closed_loop(workers, timing, || readings.push(self.read())).await;
         let cost = readings[1].cost_since(&readings[0], &stats);
         (stats, cost)
     }

@@ -1,7 +1,10 @@
 //! An in-memory store that implements as much of S3 as the test scenarios need. It can have one defect, to show that
 //! the scenarios pass with a correct store and fail with a defective one.
 
-use bulkhead_loadtest::client::{Credentials, S3Target};
+use bulkhead_loadtest::{
+    client::{Credentials, S3Target},
+    load::LoadAccount,
+};
 use bytes::Bytes;
 use http::{Method, Request, Response, StatusCode};
 use http_body_util::{BodyExt, Full};
@@ -55,6 +58,10 @@ pub struct FakeStore {
 }
 
 impl FakeStore {
+    pub fn account(&self) -> LoadAccount {
+        LoadAccount { target: self.target.clone(), bucket: "bucket".into() }
+    }
+
     /// Starts a store that listens on a free loopback port until it is dropped.
     pub async fn start(defect: Defect) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a loopback port is free");

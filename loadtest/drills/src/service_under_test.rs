@@ -7,6 +7,8 @@ use bulkhead_loadtest::{
     client::{Credentials, S3Target},
     clock,
     fleet::{LocalCluster, binaries_dir},
+    limits::ACCOUNT_CREATION_ATTEMPTS_MAX,
+    load::LoadAccount,
 };
 use bulkhead_model::{AccountId, CellId};
 use clap::Args;
@@ -55,6 +57,14 @@ pub struct NewAccount {
     pub target: Arc<S3Target>,
     /// The cell in which it was placed.
     pub cell: CellId,
+}
+
+/// An account created for a run, with a bucket.
+#[derive(Debug)]
+pub struct Tenant {
+    pub id: AccountId,
+    pub cell: CellId,
+    pub account: LoadAccount,
 }
 
 impl ServiceOptions {
@@ -141,6 +151,22 @@ impl ServiceUnderTest {
         };
         let target = Arc::new(self.target.with_credentials(credentials));
         Ok(NewAccount { id: account.account_id, target, cell: account.cell })
+    }
+
+    /// Creates an account with a bucket, in any cell.
+    pub async fn create_tenant(&self, name: &str) -> anyhow::Result<Tenant> {
+        self.create_tenant_in(name, |_| true).await
+    }
+
+    /// Creates accounts until the control plane places one in a suitable cell, and gives that account a bucket.
+    pub async fn create_tenant_in(&self, name: &str, is_suitable: impl Fn(&CellId) -> bool) -> anyhow::Result<Tenant> {
+        for _ in 0..ACCOUNT_CREATION_ATTEMPTS_MAX {
+            let NewAccount { id, target, cell } = self.create_account(name).await?;
+            if is_suitable(&cell) {
+                return Ok(Tenant { id, cell, account: LoadAccount::with_new_bucket(&target, name).await? });
+            }
+        }
+        anyhow::bail!("none of {ACCOUNT_CREATION_ATTEMPTS_MAX} accounts for {name} was placed in the required cell")
     }
 
     /// The private cluster, if the service runs on one.

@@ -116,7 +116,7 @@ mod tests {
 
         let failed_criteria = |bytes, error: &str| -> Vec<String> {
             let reads =
-                WindowStats { bytes, seconds: 2.0, errors: [(error.to_owned(), 1)].into(), ..WindowStats::empty() };
+                WindowStats { bytes, seconds: 2.0, errors: [(error.to_owned(), 1)].into(), ..WindowStats::default() };
             let mut trace = PhaseTrace::new(Phase::Verify, 0);
             record_read_results(&blueprint, &reads, &mut trace);
             trace

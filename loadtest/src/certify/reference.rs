@@ -6,7 +6,10 @@
 //! between.
 
 use super::{PhaseTrace, cell_under_test::CellUnderTest};
-use crate::compare::{self, BenchmarkCase, ComparedService, WindowOptions};
+use crate::{
+    compare::{self, BenchmarkCase, ComparedService, WindowOptions},
+    resource_meter::ResourceMeter,
+};
 use anyhow::Context as _;
 use bulkhead_api::certificate::{Certificate, TOLERANCE_METRICS, Threshold};
 use bulkhead_model::certification::{CertificationProfile, Phase};
@@ -105,10 +108,8 @@ async fn measure_both(
         [tested_cell.create_account("compared").await?, reference_cell.create_account("compared").await?];
     let compared_service = |cell: &CellUnderTest, account: &super::cell_under_test::TestAccount| ComparedService {
         name: cell.cell.to_string(),
-        target: account.target.clone(),
-        bucket: account.bucket.clone(),
-        server_pids: Vec::new(),
-        data_dir: None,
+        account: account.to_load_account(),
+        meter: ResourceMeter::for_pids(Vec::new(), None),
     };
 
     let tested_service = compared_service(tested_cell, &tested_account);

@@ -2,17 +2,30 @@
 //!
 //! Each round has three windows: the quiet account alone, the busy account alone, and both together. The requests of
 //! all rounds are pooled.
+//!
+//! The quiet account sends mixed requests on a fixed schedule. A real tenant would not share a machine with the busy
+//! clients, so it has its own threads and runtime, with real-time priority where the system permits it.
 
 use super::{
-    WindowOptions,
+    ComparedService, WindowOptions,
     case::BenchmarkCase,
-    quiet::{QUIET_CASE, QuietStats, run_quiet_account},
-    run::{LoadStats, prepare, run_clients},
-    service::ComparedService,
+    requests::request,
+    run::{prepare, run_clients},
 };
-use futures::future::try_join;
+use crate::{
+    closed_loop::{RunTiming, WindowStats},
+    latency::LatencyHistogram,
+    load::{FixedRateLoad, StopOnDrop},
+    machine,
+};
+use futures::future::join;
 use serde::Serialize;
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use tokio::sync::oneshot;
+
+const QUIET_CASE: BenchmarkCase = BenchmarkCase::Mixed { bytes: 64 << 10, clients: 1 };
+/// The time between two requests of the quiet account: 100 requests per second.
+const QUIET_REQUEST_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The results for one load of the busy account.
 #[derive(Debug, Clone, Serialize)]
@@ -62,12 +75,20 @@ enum Window {
     Together,
 }
 
+#[derive(Default)]
+struct QuietStats {
+    requests: WindowStats,
+    /// How long after their scheduled time the requests were started, which is the load generator's fault.
+    start_delay: LatencyHistogram,
+}
+
 /// The pooled requests of all rounds.
+#[derive(Default)]
 struct Samples {
     quiet_alone: QuietStats,
     quiet_together: QuietStats,
-    busy_alone: LoadStats,
-    busy_together: LoadStats,
+    busy_alone: WindowStats,
+    busy_together: WindowStats,
 }
 
 /// Prepares the objects of both accounts, and measures them alone and together.
@@ -84,7 +105,7 @@ pub async fn measure_fairness(
     prepare(load, busy).await?;
 
     let timing = window_options.timing();
-    let mut samples = Samples::empty();
+    let mut samples = Samples::default();
     for round in 0..window_options.rounds {
         // The order changes, so that work left over from the busy account's first window slows both kinds equally.
         let mut windows = [Window::QuietAlone, Window::Together, Window::BusyAlone];
@@ -95,12 +116,12 @@ pub async fn measure_fairness(
         for window in windows {
             tokio::time::sleep(window_options.pause).await;
             match window {
-                Window::QuietAlone => samples.quiet_alone.add(&run_quiet_account(quiet, timing).await?),
-                Window::BusyAlone => samples.busy_alone.add(&run_clients(load, busy, timing).await?.0),
+                Window::QuietAlone => run_quiet_account(quiet, timing, &mut samples.quiet_alone).await?,
+                Window::BusyAlone => samples.busy_alone.add(&run_clients(load, busy, timing).await.0),
                 Window::Together => {
-                    let (quiet_stats, (busy_stats, _)) =
-                        try_join(run_quiet_account(quiet, timing), run_clients(load, busy, timing)).await?;
-                    samples.quiet_together.add(&quiet_stats);
+                    let quiet_load = run_quiet_account(quiet, timing, &mut samples.quiet_together);
+                    let (quiet_result, (busy_stats, _)) = join(quiet_load, run_clients(load, busy, timing)).await;
+                    quiet_result?;
                     samples.busy_together.add(&busy_stats);
                 }
             }
@@ -110,22 +131,46 @@ pub async fn measure_fairness(
     Ok(samples.summarise(load, window_options))
 }
 
-impl Samples {
-    fn empty() -> Self {
-        Self {
-            quiet_alone: QuietStats::empty(),
-            quiet_together: QuietStats::empty(),
-            busy_alone: LoadStats::empty(),
-            busy_together: LoadStats::empty(),
+/// Runs the quiet account for one window, and adds its requests to `stats`. Requests of the ramp-up count only if they
+/// fail.
+async fn run_quiet_account(service: &ComparedService, timing: RunTiming, stats: &mut QuietStats) -> anyhow::Result<()> {
+    let load = FixedRateLoad {
+        accounts: vec![service.account.clone()],
+        interval: QUIET_REQUEST_INTERVAL,
+        duration: timing.ramp_up + timing.measuring_window,
+        request_for_number: |number| request(QUIET_CASE, 0, number),
+    };
+    let stop = StopOnDrop(Arc::default());
+    let stop_flag = stop.0.clone();
+    let (result_sender, result_receiver) = oneshot::channel();
+
+    std::thread::Builder::new().spawn(move || {
+        // The runtime's thread inherits the priority.
+        if let Err(error) = machine::set_realtime_priority() {
+            eprintln!("the quiet account's requests may start late, because its priority cannot be raised: {error}");
+        }
+        let runtime =
+            tokio::runtime::Builder::new_multi_thread().worker_threads(1).thread_name("quiet").enable_all().build();
+        // The receiver has been dropped if the run was cancelled.
+        drop(result_sender.send(runtime.map(|runtime| load.run(runtime.handle(), &stop_flag))));
+    })?;
+
+    for sent in result_receiver.await?? {
+        if QUIET_REQUEST_INTERVAL * sent.number >= timing.ramp_up || sent.result.error.is_some() {
+            stats.requests.record(sent.result, sent.latency);
+            stats.start_delay.record(sent.start_delay);
         }
     }
+    Ok(())
+}
 
+impl Samples {
     fn summarise(&self, load: BenchmarkCase, window_options: WindowOptions) -> Fairness {
         let stats_by_label = [
             ("quiet account alone", &self.quiet_alone.requests),
             ("quiet account together", &self.quiet_together.requests),
-            ("busy account alone", &self.busy_alone.window),
-            ("busy account together", &self.busy_together.window),
+            ("busy account alone", &self.busy_alone),
+            ("busy account together", &self.busy_together),
         ];
         let errors: BTreeMap<String, u64> = stats_by_label
             .into_iter()
@@ -167,9 +212,9 @@ impl QuietResult {
 }
 
 impl BusyResult {
-    fn new(stats: &LoadStats) -> Self {
+    fn new(stats: &WindowStats) -> Self {
         Self {
-            per_second: stats.window.per_second(),
+            per_second: stats.per_second(),
             p50_ms: stats.overlapping_latency.quantile_ms(0.5),
             max_ms: stats.overlapping_latency.max_ms(),
         }
@@ -180,7 +225,6 @@ impl BusyResult {
 mod tests {
     use super::*;
     use crate::closed_loop::OperationResult;
-    use std::time::Duration;
 
     #[test]
     fn one_refused_request_removes_the_ratios() {
@@ -190,14 +234,14 @@ mod tests {
         let load = BenchmarkCase::Put { bytes: 1, clients: 1 };
         let options = WindowOptions { duration: latency, rounds: 1, pause: latency, deletes_per_window: None };
 
-        let mut samples = Samples::empty();
+        let mut samples = Samples::default();
         samples.quiet_alone.requests.record(success.clone(), latency);
         samples.quiet_together.requests.record(success.clone(), latency * 2);
-        samples.busy_alone.window.record(success.clone(), latency);
-        samples.busy_together.window.record(success, latency);
+        samples.busy_alone.record(success.clone(), latency);
+        samples.busy_together.record(success, latency);
         assert_eq!(samples.summarise(load, options).quiet_p99_ratio, Some(2.0));
 
-        samples.busy_alone.window.record(refusal, latency);
+        samples.busy_alone.record(refusal, latency);
         let fairness = samples.summarise(load, options);
         assert_eq!(fairness.quiet_p99_ratio, None);
         assert_eq!(fairness.errors["busy account alone: 503 SlowDown"], 1);

@@ -8,21 +8,26 @@
 //! [`measure_fairness`] uses the same clients to measure how one account of a service affects another.
 
 mod case;
-mod client;
 mod fairness;
-mod quiet;
+mod requests;
 mod run;
-mod service;
 mod stats;
 
 pub use case::{BenchmarkCase, CaseMatrix, Operation};
 pub use fairness::{BusyResult, Fairness, QuietResult, measure_fairness};
 pub use run::{Comparison, WindowResult, compare, measure_window, prepare};
-pub use service::ComparedService;
 pub use stats::RateRatio;
 
-use crate::{closed_loop::RunTiming, limits::COMPARE_RAMP_UP_MAX};
+use crate::{closed_loop::RunTiming, limits::COMPARE_RAMP_UP_MAX, load::LoadAccount, resource_meter::ResourceMeter};
 use std::time::Duration;
+
+/// An S3 service, with the bucket to use and the server processes whose resource usage is measured.
+#[derive(Debug, Clone)]
+pub struct ComparedService {
+    pub name: String,
+    pub account: LoadAccount,
+    pub meter: ResourceMeter,
+}
 
 /// The parameters of the measurement windows. In each window, one service is loaded and measured.
 #[derive(Debug, Clone, Copy)]

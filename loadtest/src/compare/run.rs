@@ -1,29 +1,17 @@
 //! Measures one case of a comparison, such as PUTs of one size, in time windows that alternate between two S3 services,
 //! A and B.
 
-use super::{
-    WindowOptions,
-    case::BenchmarkCase,
-    client::{self, Client},
-    service::ComparedService,
-    stats::RateRatio,
-};
+use super::{ComparedService, WindowOptions, case::BenchmarkCase, requests, stats::RateRatio};
 use crate::{
     clock,
-    closed_loop::{LoadWorker as _, RunTiming, TimedResult, WindowStats, join_tasks, run_worker, spawn_for_each},
-    latency::LatencyHistogram,
-    limits::{COMPARE_DELETE_BATCH_KEYS_MAX, COMPARE_FIRST_DELETE_BATCH_KEYS},
+    closed_loop::{RunTiming, WindowStats, join_tasks, spawn_for_each},
+    limits::{COMPARE_DELETE_BATCH_KEYS_MAX, COMPARE_FILL_CONNECTIONS, COMPARE_FIRST_DELETE_BATCH_KEYS},
+    load::BucketClient,
     report::ResourceCost,
-    resource_meter::ResourceMeter,
 };
 use futures::future::LocalBoxFuture;
 use serde::Serialize;
-use std::{
-    collections::BTreeMap,
-    ops::Range,
-    time::{Duration, Instant},
-};
-use tokio::task::JoinSet;
+use std::{collections::BTreeMap, time::Duration};
 
 /// A DELETE benchmark writes this many times the keys that it expects to need, so that one batch is usually enough.
 const DELETE_BATCH_MARGIN: f64 = 1.15;
@@ -66,37 +54,6 @@ impl Comparison {
     }
 }
 
-/// The results of closed-loop clients.
-pub(super) struct LoadStats {
-    /// The requests that succeeded within the window, and all errors, including those before and after it.
-    pub window: WindowStats,
-    /// The latencies of all requests that ran during the window, including those that finished after it.
-    pub overlapping_latency: LatencyHistogram,
-}
-
-impl LoadStats {
-    pub fn empty() -> Self {
-        Self { window: WindowStats::empty(), overlapping_latency: LatencyHistogram::default() }
-    }
-
-    /// Adds the requests and the time of `other`.
-    pub fn add(&mut self, other: &Self) {
-        self.window.add(&other.window);
-        self.window.seconds += other.window.seconds;
-        self.overlapping_latency.merge(&other.overlapping_latency);
-    }
-
-    fn record(&mut self, request: TimedResult, window: &Range<Instant>) {
-        let latency = request.latency();
-        if request.ended_at >= window.start {
-            self.overlapping_latency.record(latency);
-        }
-        if window.contains(&request.ended_at) || request.result.error.is_some() {
-            self.window.record(request.result, latency);
-        }
-    }
-}
-
 /// Prepares the objects of a case, and repeatedly measures the two services in the order A, B, B, A.
 ///
 /// # Errors
@@ -129,23 +86,20 @@ pub async fn compare(
 /// # Errors
 /// Fails if an object cannot be written.
 pub async fn prepare(case: BenchmarkCase, service: &ComparedService) -> anyhow::Result<()> {
-    match case {
+    let (bytes, key_count, key_for_number): (u64, u64, Box<dyn Fn(u64) -> String + Send>) = match case {
         BenchmarkCase::Get { bytes, .. } | BenchmarkCase::Head { bytes, .. } | BenchmarkCase::Mixed { bytes, .. } => {
-            let key_count = client::read_key_count(bytes);
-            let last_key = client::key_to_read(bytes, key_count - 1);
-            if !service.has_object(&last_key).await {
-                service.fill(key_count, move |number| client::key_to_read(bytes, number), bytes).await?;
-            }
-            Ok(())
+            (bytes, requests::read_key_count(bytes), Box::new(move |number| requests::key_to_read(bytes, number)))
         }
         BenchmarkCase::List { bytes, key_count, .. } => {
-            if !service.has_object(&client::listed_key(key_count, key_count - 1)).await {
-                service.fill(key_count, move |number| client::listed_key(key_count, number), bytes).await?;
-            }
-            Ok(())
+            (bytes, key_count, Box::new(move |number| requests::listed_key(key_count, number)))
         }
-        BenchmarkCase::Put { .. } | BenchmarkCase::Delete { .. } => Ok(()),
+        BenchmarkCase::Put { .. } | BenchmarkCase::Delete { .. } => return Ok(()),
+    };
+
+    if service.account.client().has_object(key_for_number(key_count - 1)).await {
+        return Ok(());
     }
+    service.account.populate(0..key_count, bytes, COMPARE_FILL_CONNECTIONS, key_for_number).await
 }
 
 /// Measures one window on a service that is prepared for the case.
@@ -161,8 +115,7 @@ pub fn measure_window(
         let (stats, cost) = if let BenchmarkCase::Delete { bytes, clients } = case {
             measure_deletes(service, bytes, clients, window_options).await?
         } else {
-            let (stats, cost) = run_clients(case, service, window_options.timing()).await?;
-            (stats.window, cost)
+            run_clients(case, service, window_options.timing()).await
         };
 
         let count = if case.unit() == "requests" { stats.successful_operations } else { stats.bytes };
@@ -183,34 +136,20 @@ pub(super) async fn run_clients(
     case: BenchmarkCase,
     service: &ComparedService,
     timing: RunTiming,
-) -> anyhow::Result<(LoadStats, ResourceCost)> {
-    let window_start = clock::now() + timing.ramp_up;
-    let window_end = window_start + timing.measuring_window;
-    let mut tasks = JoinSet::new();
-    for index in 0..case.clients() {
-        let client = Client::new(service, case, index);
-        tasks.spawn(async move {
-            let window = window_start..window_end;
-            let mut stats = LoadStats::empty();
-            run_worker(client, None, |now| now >= window_end, |request| stats.record(request, &window)).await;
-            anyhow::Ok(stats)
-        });
-    }
+) -> (WindowStats, ResourceCost) {
+    let workers = new_clients(case, service)
+        .zip(0..)
+        .map(|(client, index)| client.into_worker(move |number| requests::request(case, index, number)));
+    let (stats, cost) = service.meter.measure(workers.collect(), timing).await;
+    (stats.with_all_errors(), cost)
+}
 
-    let meter = ResourceMeter::for_pids(service.server_pids.clone(), service.data_dir.as_deref());
-    tokio::time::sleep_until(window_start.into()).await;
-    let before = meter.read();
-    tokio::time::sleep_until(window_end.into()).await;
-    let after = meter.read();
-
-    let mut total = LoadStats::empty();
-    for stats in join_tasks(tasks).await? {
-        total.add(&stats);
-    }
-
-    total.window.seconds = timing.measuring_window.as_secs_f64();
-    let cost = after.cost_since(&before, &total.window);
-    Ok((total, cost))
+/// Spreads the clients over the service's nodes. If the case has fewer clients than there are nodes, each client uses
+/// all nodes in turn, so that the result does not depend on which node it has got.
+fn new_clients(case: BenchmarkCase, service: &ComparedService) -> impl Iterator<Item = BucketClient> {
+    let node_count = service.account.target.address_count();
+    let nodes_per_client = if case.clients() < node_count { node_count } else { 1 };
+    (0..case.clients()).map(move |index| service.account.client_for_addresses(index..index + nodes_per_client))
 }
 
 /// Writes and deletes batches of keys until the deletions have taken the window's duration, or deletes one batch of
@@ -221,23 +160,21 @@ async fn measure_deletes(
     clients: usize,
     window_options: WindowOptions,
 ) -> anyhow::Result<(WindowStats, ResourceCost)> {
-    let meter = ResourceMeter::for_pids(service.server_pids.clone(), service.data_dir.as_deref());
     let mut key_count = window_options.deletes_per_window.unwrap_or(COMPARE_FIRST_DELETE_BATCH_KEYS);
-    let mut total = WindowStats::empty();
+    let mut total = WindowStats::default();
     let mut cost = ResourceCost::default();
     let mut largest_key_count = 0;
 
     loop {
-        service.fill(key_count, client::key_to_delete, bytes).await?;
-        let before = meter.read();
+        service.account.populate(0..key_count, bytes, COMPARE_FILL_CONNECTIONS, requests::key_to_delete).await?;
+        let before = service.meter.read();
         let batch = delete_batch(service, BenchmarkCase::Delete { bytes, clients }, key_count).await?;
         if key_count >= largest_key_count {
             largest_key_count = key_count;
-            cost = meter.read().cost_since(&before, &batch);
+            cost = service.meter.read().cost_since(&before, &batch);
         }
 
         total.add(&batch);
-        total.seconds += batch.seconds;
         let remaining_seconds = window_options.duration.as_secs_f64() - total.seconds;
         if window_options.deletes_per_window.is_some() || remaining_seconds <= 0.0 || !total.errors.is_empty() {
             return Ok((total, cost));
@@ -251,50 +188,22 @@ async fn measure_deletes(
 /// Deletes each key once. The returned stats cover the time until the last deletion finishes.
 async fn delete_batch(service: &ComparedService, case: BenchmarkCase, key_count: u64) -> anyhow::Result<WindowStats> {
     let started_at = clock::now();
-    let workers: Vec<(Client, WindowStats)> =
-        (0..case.clients()).map(|index| (Client::new(service, case, index), WindowStats::empty())).collect();
+    let workers = new_clients(case, service).map(|client| (client, WindowStats::default())).collect();
 
-    let tasks = spawn_for_each(workers, 0..key_count, |(client, stats), number| {
+    let tasks = spawn_for_each(workers, 0..key_count, move |(client, stats), number| {
         Box::pin(async move {
             let sent_at = clock::now();
-            let result = client.set_key_to_delete(number).run_operation().await;
+            let result = client.send(&requests::request(case, 0, number)).await.into();
             stats.record(result, clock::now() - sent_at);
             anyhow::Ok(())
         })
     });
 
-    let mut total = WindowStats::empty();
+    let mut total = WindowStats::default();
     for (_, stats) in join_tasks(tasks).await? {
         total.add(&stats);
     }
 
     total.seconds = (clock::now() - started_at).max(Duration::from_micros(1)).as_secs_f64();
     Ok(total)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::closed_loop::OperationResult;
-
-    #[test]
-    fn request_that_outlasts_the_window_counts_for_latency_and_errors_but_not_for_the_rate() {
-        let origin = clock::now();
-        let at = |seconds| origin + Duration::from_secs(seconds);
-        let request = |start, end, error: Option<&str>| TimedResult {
-            started_at: at(start),
-            ended_at: at(end),
-            result: OperationResult { bytes: 0, error: error.map(str::to_owned) },
-        };
-
-        let mut stats = LoadStats::empty();
-        for request in [request(0, 1, None), request(2, 3, None), request(3, 14, None), request(4, 6, Some("503"))] {
-            stats.record(request, &(at(2)..at(5)));
-        }
-
-        assert_eq!(stats.window.successful_operations, 1);
-        assert_eq!(stats.window.errors, BTreeMap::from([("503".to_owned(), 1)]));
-        assert_eq!(stats.overlapping_latency.count(), 3);
-        assert!(stats.overlapping_latency.max_ms() >= 11_000.0);
-    }
 }

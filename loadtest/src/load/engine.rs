@@ -2,6 +2,7 @@
 //! requests, and collects the results.
 
 use super::{
+    account::LoadAccount,
     client::Client,
     fill,
     keys::KeyTracker,
@@ -54,14 +55,6 @@ impl LoadPhase {
             Some(_) | None => self.scale,
         }
     }
-}
-
-/// An account that sends requests: endpoint, credentials and bucket.
-#[derive(Debug, Clone)]
-pub struct LoadAccount {
-    pub target: Arc<S3Target>,
-    /// Must exist, and must not be used by anything else.
-    pub bucket: String,
 }
 
 /// An account with its group and the state of its keys.

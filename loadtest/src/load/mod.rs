@@ -6,13 +6,17 @@
 //! Latency is measured from when a request was due, not from when it was sent: if a server stalls for a second, all
 //! requests of that second show it (no coordinated omission). Nothing is retried, every response is counted, and every
 //! byte that is read is compared with the data that was written.
+//!
+//! Loads that do not track the versions of their keys send each [`Request`] through a [`BucketClient`], either in a
+//! closed loop ([`RequestLoop`]) or at equal intervals ([`FixedRateLoad`]).
 
+mod account;
 mod arrivals;
 mod client;
 mod engine;
 mod fill;
 mod keys;
-pub mod open_loop;
+mod open_loop;
 mod progress;
 mod recorder;
 mod results;
@@ -21,8 +25,10 @@ mod sizes;
 mod verify;
 mod workload;
 
+pub use account::{BucketClient, LoadAccount, Request, RequestLoop, VerifiedOutcome};
 pub use arrivals::ArrivalPattern;
-pub use engine::{LoadAccount, LoadEngine, LoadPhase};
+pub use engine::{LoadEngine, LoadPhase};
+pub use open_loop::{FixedRateLoad, ScheduledResult, StopOnDrop};
 pub use progress::{ProgressDisplay, ProgressMode};
 pub use results::{ClientStats, GroupResult, LatencyQuantiles, LoadReport, PhaseResult, RequestStats, TickResult};
 pub use sizes::{ByteSize, SizeDistribution};

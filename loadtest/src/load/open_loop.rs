@@ -2,8 +2,10 @@
 //! not earlier ones have completed. Requests are paced by a dedicated thread, because tokio's timers fire a millisecond
 //! late, and later under load.
 
+use super::account::{BucketClient, LoadAccount, Request};
 use crate::{
     clock,
+    closed_loop::OperationResult,
     limits::{QUEUED_REQUESTS_MAX, SCHEDULER_SLEEP_MAX},
     machine,
 };
@@ -14,9 +16,65 @@ use std::{
         Arc,
         atomic::{AtomicBool, AtomicU64, Ordering},
     },
-    time::Instant,
+    time::{Duration, Instant},
 };
-use tokio::sync::Semaphore;
+use tokio::{runtime::Handle, sync::Semaphore, task::JoinSet};
+
+/// Accounts that each send one request per `interval`, to all of their addresses in turn. A request that finds no idle
+/// client creates another, so it never waits for an earlier request.
+pub struct FixedRateLoad {
+    /// The requests of the accounts are spread evenly over each interval.
+    pub accounts: Vec<LoadAccount>,
+    pub interval: Duration,
+    pub duration: Duration,
+    pub request_for_number: fn(u64) -> Request,
+}
+
+/// The result of a request of a [`FixedRateLoad`]. Both times count from when the request was due.
+#[derive(Debug, Clone)]
+pub struct ScheduledResult {
+    /// The request's number within its account.
+    pub number: u32,
+    pub start_delay: Duration,
+    pub latency: Duration,
+    pub result: OperationResult,
+}
+
+impl FixedRateLoad {
+    /// Sends the requests on `runtime`, and waits for all of them. This function blocks its thread.
+    pub fn run(&self, runtime: &Handle, stop: &AtomicBool) -> Vec<ScheduledResult> {
+        let started_at = clock::now();
+        let account_count = u32::try_from(self.accounts.len()).unwrap_or(u32::MAX);
+        let schedule = (0..u32::MAX)
+            .map_while(|index| Some((started_at + (self.interval * index).checked_div(account_count)?, index)))
+            .take_while(|(due_at, _)| *due_at < started_at + self.duration);
+        let pools: Vec<Arc<(LoadAccount, Mutex<Vec<BucketClient>>)>> =
+            self.accounts.iter().map(|account| Arc::new((account.clone(), Mutex::default()))).collect();
+
+        let mut requests = JoinSet::new();
+        dispatch_when_due(schedule, stop, |due_at, index: u32| {
+            let pool = pools[(index % account_count) as usize].clone();
+            let number = index / account_count;
+            let request = (self.request_for_number)(number.into());
+            let send = async move {
+                let start_delay = clock::now() - due_at;
+                let (account, idle_clients) = &*pool;
+                let idle_client = idle_clients.lock().pop();
+                let mut client =
+                    idle_client.unwrap_or_else(|| account.client_for_addresses(0..account.target.address_count()));
+
+                client.request_number = number.into();
+                let result = client.send(&request).await.into();
+                let latency = clock::now() - due_at;
+                idle_clients.lock().push(client);
+                ScheduledResult { number, start_delay, latency, result }
+            };
+            requests.spawn_on(send, runtime);
+        });
+
+        runtime.block_on(requests.join_all())
+    }
+}
 
 /// Passes each request to `on_due` at its due time, until none is left or `stop` is set. `schedule` must be ordered by
 /// time. This function blocks its thread.

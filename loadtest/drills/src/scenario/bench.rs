@@ -5,17 +5,16 @@
 //! builds, not to predict the latency of requests that arrive at a fixed rate. Every GET is compared byte for byte.
 
 use crate::service_under_test::{ServiceOptions, ServiceUnderTest};
-use anyhow::Context;
 use bulkhead_loadtest::{
-    client::{Outcome, PayloadSigning, PutRequest, S3Target, Session},
-    closed_loop::{LoadWorker, OperationResult, WRONG_BYTES_ERROR},
+    client::Outcome,
+    closed_loop::{RunTiming, check_no_wrong_reads},
     fleet::{ProcessInfo, ProcessRole},
-    report::{BenchmarkRow, parse_size},
+    load::{LoadAccount, Request, RequestLoop},
+    report::{BenchmarkRow, parse_size, write_json},
     resource_meter::ResourceMeter,
-    workload::{ObjectContent, content::ContentMismatch},
 };
 use clap::Args;
-use std::{path::PathBuf, sync::Arc, time::Duration};
+use std::{path::PathBuf, time::Duration};
 
 /// The number of keys that each client overwrites in rotation.
 const KEYS_PER_CLIENT: u64 = 4;
@@ -47,18 +46,6 @@ pub struct BenchOptions {
     json: Option<PathBuf>,
 }
 
-/// A path to the service: through the router, or directly to a node.
-struct RequestPath {
-    name: &'static str,
-    target: Arc<S3Target>,
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Operation {
-    Put,
-    Get,
-}
-
 /// Runs the benchmark and prints its table.
 ///
 /// # Errors
@@ -66,34 +53,41 @@ enum Operation {
 /// operations are only counted.
 pub async fn run(options: &BenchOptions) -> anyhow::Result<()> {
     let service = options.service.connect_or_start().await?;
-    let target = service.target.clone();
-    let bucket = super::create_unique_bucket(&target, &options.bucket_prefix).await?;
+    let account = LoadAccount::with_new_bucket(&service.target, &options.bucket_prefix).await?;
     let processes = local_processes(&service).await;
-    let request_paths = request_paths(options, &target, &bucket, &processes).await?;
-    let resource_meter = ResourceMeter::new(&processes, service.cluster.data_dir());
+    let request_paths = request_paths(options, &account, &processes).await?;
+    let meter = ResourceMeter::new(&processes, service.cluster.data_dir());
+    let timing = RunTiming::with_ramp_up(Duration::from_secs(options.seconds.max(1)));
     println!("{}", BenchmarkRow::header());
 
     let mut rows = Vec::new();
-    for &object_bytes in &options.sizes {
+    for &bytes in &options.sizes {
         for &client_count in &options.clients {
-            for request_path in &request_paths {
+            for (path, account) in &request_paths {
                 // GET reads the objects that PUT has just written.
-                for operation in [Operation::Put, Operation::Get] {
-                    let benchmark_row =
-                        measure(options, &bucket, request_path, operation, object_bytes, client_count, &resource_meter)
-                            .await?;
-                    println!("{}", benchmark_row.to_table_line());
-                    rows.push(benchmark_row);
+                for operation in ["PUT", "GET"] {
+                    let mut workers = Vec::new();
+                    for index in 0..client_count {
+                        let prefix = format!("{path}/{bytes}/{client_count}/{index}");
+                        workers.push(new_worker(account, prefix, bytes, operation == "GET").await?);
+                    }
+
+                    let (stats, cost) = meter.measure(workers, timing).await;
+                    let row = BenchmarkRow::new(operation, path, bytes, client_count, &stats, cost);
+                    println!("{}", row.to_table_line());
+                    rows.push(row);
                 }
             }
         }
     }
 
-    if let Some(path) = &options.json {
-        std::fs::write(path, serde_json::to_vec_pretty(&rows)?)
-            .with_context(|| format!("writing {}", path.display()))?;
+    write_json(options.json.as_deref(), &rows)?;
+    for row in &rows {
+        for (error, count) in &row.errors {
+            eprintln!("{} {} {}: {count} times {error}", row.operation, row.request_path, row.clients);
+        }
     }
-    report_errors(&rows)
+    check_no_wrong_reads(rows.iter().flat_map(|row| &row.errors))
 }
 
 /// Returns the processes of the local cluster. If there is no local cluster, the list is empty and the results omit the
@@ -108,22 +102,22 @@ pub(super) async fn local_processes(service: &ServiceUnderTest) -> Vec<ProcessIn
     }
 }
 
+/// Returns the paths to the service with their names: through the router, and directly to a node.
 async fn request_paths(
     options: &BenchOptions,
-    target: &Arc<S3Target>,
-    bucket: &str,
+    account: &LoadAccount,
     processes: &[ProcessInfo],
-) -> anyhow::Result<Vec<RequestPath>> {
+) -> anyhow::Result<Vec<(&'static str, LoadAccount)>> {
     let mut request_paths = Vec::new();
     if !options.direct {
-        request_paths.push(RequestPath { name: "router", target: target.clone() });
+        request_paths.push(("router", account.clone()));
     }
     if options.router_only {
         return Ok(request_paths);
     }
 
-    match find_serving_node(target, bucket, processes).await {
-        Some(node) => request_paths.push(RequestPath { name: "direct", target: node }),
+    match find_serving_node(account, processes).await {
+        Some(account_at_node) => request_paths.push(("direct", account_at_node)),
         None if options.direct => {
             anyhow::bail!("no node of the local cluster serves the bucket; is DATA the right one?")
         }
@@ -134,143 +128,42 @@ async fn request_paths(
 }
 
 /// Finds a node that serves the account. Only the nodes of the account's cell have its bucket.
-pub(super) async fn find_serving_node(
-    target: &Arc<S3Target>,
-    bucket: &str,
-    processes: &[ProcessInfo],
-) -> Option<Arc<S3Target>> {
+pub(super) async fn find_serving_node(account: &LoadAccount, processes: &[ProcessInfo]) -> Option<LoadAccount> {
     for process in processes.iter().filter(|process| process.role == ProcessRole::Cell && process.alive) {
-        let node = Arc::new(target.with_address(process.address("s3").ok()?).with_tls(process.tls_client().ok()?));
-        let mut session = Session::new(node.clone(), PayloadSigning::Unsigned);
-        let query = bulkhead_loadtest::client::ListQuery { bucket, ..Default::default() };
-        if let Outcome::Ok(_) = session.list_page(&query, None).await {
-            return Some(node);
+        let account = account.at_node(process).ok()?;
+        if let Outcome::Ok(_) = account.client().send(&Request::ListFirstPage { prefix: "" }).await {
+            return Some(account);
         }
     }
 
     None
 }
 
-async fn measure(
-    options: &BenchOptions,
-    bucket: &str,
-    request_path: &RequestPath,
-    operation: Operation,
-    object_bytes: u64,
-    client_count: usize,
-    resource_meter: &ResourceMeter,
-) -> anyhow::Result<BenchmarkRow> {
-    let window_duration = Duration::from_secs(options.seconds.max(1));
-    let mut bench_clients: Vec<Client> = (0..client_count)
-        .map(|index| Client::new(request_path, operation, bucket, object_bytes, client_count, index))
-        .collect();
-    if operation == Operation::Get {
-        for client in &mut bench_clients {
-            client.write_missing_objects().await?;
+/// Returns a worker with a few keys of its own. A reader first writes the objects that the PUT measurement did not reach.
+async fn new_worker(account: &LoadAccount, prefix: String, bytes: u64, is_reader: bool) -> anyhow::Result<RequestLoop> {
+    let key = move |number: u64| format!("{prefix}/{}", number % KEYS_PER_CLIENT);
+    let mut client = account.client();
+    if !is_reader {
+        return Ok(client.into_worker(move |number| Request::Put { key: key(number), bytes }));
+    }
+
+    for key in (0..KEYS_PER_CLIENT).map(&key) {
+        if !client.has_object(key.clone()).await {
+            client.send(&Request::Put { key, bytes }).await.require_ok("preparing the objects to read")??;
         }
     }
-
-    let (window_stats, resource_usage) = resource_meter.measure(bench_clients, window_duration).await;
-    let name = match operation {
-        Operation::Put => "PUT",
-        Operation::Get => "GET",
-    };
-    Ok(BenchmarkRow::new(name, request_path.name, object_bytes, client_count, &window_stats, resource_usage))
-}
-
-/// One client of the benchmark: a connection and a few keys of its own.
-struct Client {
-    session: Session,
-    operation: Operation,
-    bucket: String,
-    prefix: String,
-    object_bytes: u64,
-    request_number: u64,
-}
-
-impl Client {
-    fn new(
-        request_path: &RequestPath,
-        operation: Operation,
-        bucket: &str,
-        object_bytes: u64,
-        client_count: usize,
-        client_index: usize,
-    ) -> Self {
-        Self {
-            session: Session::new(request_path.target.clone(), PayloadSigning::Unsigned),
-            operation,
-            bucket: bucket.to_owned(),
-            prefix: format!("{}/{object_bytes}/{client_count}/{client_index}", request_path.name),
-            object_bytes,
-            request_number: 0,
-        }
-    }
-
-    fn key(&self, request_number: u64) -> String {
-        format!("{}/{}", self.prefix, request_number % KEYS_PER_CLIENT)
-    }
-
-    /// Writes the objects that this client will read, if the PUT measurement finished before writing them.
-    async fn write_missing_objects(&mut self) -> anyhow::Result<()> {
-        for request_number in 0..KEYS_PER_CLIENT {
-            let key = self.key(request_number);
-            if !matches!(self.session.head(&self.bucket, &key).await, Outcome::Ok(_)) {
-                self.put(&key).await.require_ok("preparing the objects to read")?;
-            }
-        }
-        Ok(())
-    }
-
-    async fn put(&mut self, key: &str) -> Outcome<u64> {
-        let put = PutRequest::with_generated_content(&self.bucket, key, 1, self.object_bytes);
-        self.session.put(&put).await.map(|_| self.object_bytes)
-    }
-
-    async fn get(&mut self, key: &str) -> Outcome<Result<u64, ContentMismatch>> {
-        let expected = ObjectContent::new(key, 1, self.object_bytes);
-        self.session.get_verified(&self.bucket, key, expected).await
-    }
-}
-
-impl LoadWorker for Client {
-    async fn run_operation(&mut self) -> OperationResult {
-        let key = self.key(self.request_number);
-        self.request_number += 1;
-        let outcome = match self.operation {
-            Operation::Put => self.put(&key).await.map(Ok),
-            Operation::Get => self.get(&key).await,
-        };
-        outcome.into()
-    }
-}
-
-fn report_errors(rows: &[BenchmarkRow]) -> anyhow::Result<()> {
-    let mut wrong_reads = 0;
-    for benchmark_row in rows {
-        for (error, count) in &benchmark_row.errors {
-            eprintln!(
-                "{} {} {}: {count} times {error}",
-                benchmark_row.operation, benchmark_row.request_path, benchmark_row.clients
-            );
-            wrong_reads += if error.starts_with(WRONG_BYTES_ERROR) { *count } else { 0 };
-        }
-    }
-
-    anyhow::ensure!(wrong_reads == 0, "{wrong_reads} reads returned wrong bytes");
-    Ok(())
+    Ok(client.into_worker(move |number| Request::Get { key: key(number), bytes }))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::fake_store::{Defect, FakeStore};
+    use bulkhead_loadtest::closed_loop::LoadWorker as _;
 
     async fn count_wrong_reads(defect: Defect) -> u64 {
         let store = FakeStore::start(defect).await;
-        let request_path = RequestPath { name: "fake", target: store.target.clone() };
-        let mut client = Client::new(&request_path, Operation::Get, "b", 4096, 1, 0);
-        client.write_missing_objects().await.expect("the fake store accepts the objects");
+        let mut client = new_worker(&store.account(), "key".into(), 4096, true).await.expect("the objects are written");
 
         let mut wrong_reads = 0;
         for _ in 0..100 {

@@ -1,7 +1,6 @@
 //! `deleted-keys`: deletes many keys in front of a page of live keys, as happens in a bucket that serves as a queue or
 //! a log. Compares the time to list that page with the time in a bucket that never had the deleted keys.
 
-use super::create_unique_bucket;
 use crate::service_under_test::{ServiceOptions, ServiceUnderTest};
 use bulkhead_loadtest::{
     client::{ListQuery, PayloadSigning, S3Target, Session},
@@ -9,7 +8,7 @@ use bulkhead_loadtest::{
     closed_loop::{join_tasks, spawn_for_each},
     fleet::ProcessRole,
     latency::LatencyHistogram,
-    populate::populate,
+    load::LoadAccount,
 };
 use clap::Args;
 use std::{sync::Arc, time::Duration};
@@ -47,22 +46,22 @@ pub struct DeletedKeysOptions {
 pub async fn run(options: &DeletedKeysOptions) -> anyhow::Result<()> {
     let service = options.service.connect_or_start().await?;
     let target = create_unlimited_account(&service).await?;
-    let clean_bucket = create_unique_bucket(&target, "clean").await?;
-    let queue_bucket = create_unique_bucket(&target, "queue").await?;
-    for bucket in [&clean_bucket, &queue_bucket] {
-        populate(&target, bucket, 0..LIVE_KEYS, options.clients, |number| (live_key(number), 0)).await?;
+    let clean = LoadAccount::with_new_bucket(&target, "clean").await?;
+    let queue = LoadAccount::with_new_bucket(&target, "queue").await?;
+    for account in [&clean, &queue] {
+        account.populate(0..LIVE_KEYS, 0, options.clients, live_key).await?;
     }
 
     let started_at = clock::now();
-    populate(&target, &queue_bucket, 0..options.keys, options.clients, |number| (deleted_key(number), 0)).await?;
+    queue.populate(0..options.keys, 0, options.clients, deleted_key).await?;
     let created_at = clock::now();
     println!("created {} keys in {:.1} s", options.keys, (created_at - started_at).as_secs_f64());
 
-    delete_keys(&target, &queue_bucket, options.keys).await?;
+    delete_keys(&queue, options.keys).await?;
     println!("deleted them in {:.1} s; waiting {} s", (clock::now() - created_at).as_secs_f64(), options.wait_seconds);
     tokio::time::sleep(Duration::from_secs(options.wait_seconds)).await;
 
-    let [clean, queue] = list_alternately(&target, [&clean_bucket, &queue_bucket]).await?;
+    let [clean, queue] = list_alternately(&target, [&clean.bucket, &queue.bucket]).await?;
     for (label, latency) in [("without deleted keys", &clean), ("behind deleted keys", &queue)] {
         let [mean, median, max] = [latency.mean_ms(), latency.quantile_ms(0.5), latency.max_ms()];
         println!("first page {label}: mean {mean:.2} ms, median {median:.2} ms, slowest {max:.2} ms");
@@ -100,10 +99,8 @@ async fn create_unlimited_account(service: &ServiceUnderTest) -> anyhow::Result<
     Ok(Arc::new(S3Target::for_nodes(&addresses, account.target.credentials().clone())?))
 }
 
-async fn delete_keys(target: &Arc<S3Target>, bucket: &str, key_count: u64) -> anyhow::Result<()> {
-    let clients: Vec<(Session, String)> = (0..DELETE_CLIENTS)
-        .map(|_| (Session::new(target.clone(), PayloadSigning::Unsigned), bucket.to_owned()))
-        .collect();
+async fn delete_keys(account: &LoadAccount, key_count: u64) -> anyhow::Result<()> {
+    let clients = (0..DELETE_CLIENTS).map(|_| (account.session(), account.bucket.clone())).collect();
     let batches = (0..key_count)
         .step_by(KEYS_PER_DELETE as usize)
         .map(move |first| (first..key_count.min(first + KEYS_PER_DELETE)).map(deleted_key).collect::<Vec<_>>());

@@ -2,22 +2,22 @@
 //!
 //! Keys are written and read in random order, so that neither the index nor its cache benefits from locality.
 
+use super::bench::local_processes;
 use crate::service_under_test::ServiceOptions;
 use anyhow::ensure;
 use bulkhead_loadtest::{
-    client::{ListQuery, PayloadSigning, PutRequest, S3Target, Session, WriteCondition},
+    client::create_first_bucket,
     clock,
-    closed_loop::{LoadWorker, OperationResult},
+    closed_loop::RunTiming,
     fleet::{ProcessInfo, ProcessRole},
+    load::{LoadAccount, Request},
     machine,
-    populate::populate,
     report::parse_size,
     resource_meter::ResourceMeter,
-    workload::ObjectContent,
 };
 use clap::{Args, value_parser};
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
-use std::{sync::Arc, time::Duration};
+use std::time::Duration;
 
 /// The multiplier that turns consecutive object numbers into pseudo-random keys. It is odd, so different numbers give
 /// different keys.
@@ -59,28 +59,9 @@ enum Operation {
     List,
 }
 
-/// The test bucket. Its objects are numbered from 0, and each key is derived from the number.
-struct Bucket {
-    target: Arc<S3Target>,
-    name: String,
-    object_bytes: u64,
-}
-
-impl Bucket {
-    fn session(&self) -> Session {
-        Session::new(self.target.clone(), PayloadSigning::Unsigned)
-    }
-}
-
+/// The objects are numbered from 0, and each key is derived from the number.
 fn key(number: u64) -> String {
     format!("objects/{:016x}", number.wrapping_mul(KEY_MULTIPLIER))
-}
-
-/// The key and the content of the object with this number.
-pub fn key_and_content(number: u64, bytes: u64) -> (String, ObjectContent) {
-    let key = key(number);
-    let content = ObjectContent::new(&key, 1, bytes);
-    (key, content)
 }
 
 /// Fills the bucket and prints a table. The bucket is kept.
@@ -97,23 +78,16 @@ pub async fn run(options: &GrowthOptions) -> anyhow::Result<()> {
 
     let service = options.service.connect_or_start().await?;
     let name = options.bucket.clone().unwrap_or_else(|| format!("growth-{}", clock::unix_millis()));
-    super::create_first_bucket(&service.target, &name).await?;
+    create_first_bucket(&service.target, &name).await?;
     println!("The objects stay in the bucket {name}. LIST counts pages of up to 1,000 keys.");
 
-    let bucket = Arc::new(Bucket { target: service.target.clone(), name, object_bytes: options.size });
-    let processes = service.cluster.all_processes().await.unwrap_or_else(|error| {
-        println!("CPU time and memory are not measured: {error:#}");
-        Vec::new()
-    });
+    let account = LoadAccount { target: service.target.clone(), bucket: name };
+    let processes = local_processes(&service).await;
+    let meter = ResourceMeter::new(&processes, service.cluster.data_dir());
 
     for &object_count in &options.objects {
         let started_at = clock::now();
-        let bytes = options.size;
-        populate(&bucket.target, &bucket.name, stored_count..object_count, FILL_CLIENTS, move |number| {
-            (key(number), bytes)
-        })
-        .await?;
-
+        account.populate(stored_count..object_count, options.size, FILL_CLIENTS, key).await?;
         println!(
             "{object_count} objects; {} were added in {:.0} s",
             object_count - stored_count,
@@ -122,7 +96,7 @@ pub async fn run(options: &GrowthOptions) -> anyhow::Result<()> {
 
         stored_count = object_count;
         for operation in [Operation::Put, Operation::Get, Operation::List] {
-            measure(options, &processes, &bucket, operation, object_count).await?;
+            measure(options, &meter, &processes, &account, operation, object_count).await?;
         }
     }
 
@@ -132,31 +106,31 @@ pub async fn run(options: &GrowthOptions) -> anyhow::Result<()> {
 /// Runs one measurement window and prints its row of the table.
 async fn measure(
     options: &GrowthOptions,
+    meter: &ResourceMeter,
     processes: &[ProcessInfo],
-    bucket: &Arc<Bucket>,
+    account: &LoadAccount,
     operation: Operation,
     object_count: u64,
 ) -> anyhow::Result<()> {
-    let resource_meter = ResourceMeter::for_pids(
-        processes.iter().filter(|process| process.alive).filter_map(|process| process.pid).collect(),
-        None,
-    );
-
     let clients = if operation == Operation::List { 1 } else { options.clients };
     // Seed from the clock, so that each measurement chooses different keys. Keys from an earlier measurement or run
     // might still be cached.
     let seed = clock::unix_millis() << 16;
-    let new_client = |number: u64| Client {
-        bucket: Arc::clone(bucket),
-        session: bucket.session(),
-        operation,
-        object_count,
-        rng: StdRng::seed_from_u64(seed + number),
-        continuation_token: None,
-    };
+    let bytes = options.size;
+    let workers = (0..clients).map(|index| {
+        let mut rng = StdRng::seed_from_u64(seed + index);
+        account.client().into_worker(move |_| {
+            let key = key(rng.random_range(0..object_count));
+            match operation {
+                Operation::Put => Request::Put { key, bytes },
+                Operation::Get => Request::Get { key, bytes },
+                Operation::List => Request::ListNextPage { prefix: String::new(), delimiter: None },
+            }
+        })
+    });
 
-    let (window_stats, resource_usage) =
-        resource_meter.measure((0..clients).map(new_client).collect(), Duration::from_secs(options.seconds)).await;
+    let timing = RunTiming::with_ramp_up(Duration::from_secs(options.seconds));
+    let (window_stats, resource_usage) = meter.measure(workers.collect(), timing).await;
     ensure!(window_stats.errors.is_empty(), "{operation:?} failed: {:?}", window_stats.errors);
 
     let cpu_ms = resource_usage.server_cpu_ms_per_operation;
@@ -173,55 +147,4 @@ async fn measure(
     );
 
     Ok(())
-}
-
-struct Client {
-    bucket: Arc<Bucket>,
-    session: Session,
-    operation: Operation,
-    object_count: u64,
-    rng: StdRng,
-    /// The continuation token of the listing, which restarts after its last page.
-    continuation_token: Option<String>,
-}
-
-impl Client {
-    async fn request(&mut self) -> anyhow::Result<()> {
-        let (key, content) = key_and_content(self.rng.random_range(0..self.object_count), self.bucket.object_bytes);
-        let bucket = self.bucket.name.as_str();
-        match self.operation {
-            Operation::Put => {
-                let put = PutRequest {
-                    bucket,
-                    key: &key,
-                    content_version: 1,
-                    content,
-                    condition: WriteCondition::Unconditional,
-                };
-                self.session.put(&put).await.require_ok("writing")?;
-            }
-            Operation::Get => {
-                let download = self.session.get(bucket, &key).await.require_ok("reading")?;
-                ensure!(download.length == content.len(), "an object has {} bytes", download.length);
-                download.verify(content, 0).await.require_ok("reading")??;
-            }
-            Operation::List => {
-                let query = ListQuery { bucket, ..ListQuery::default() };
-                self.continuation_token = self
-                    .session
-                    .list_page(&query, self.continuation_token.as_deref())
-                    .await
-                    .require_ok("listing")?
-                    .next_continuation_token;
-            }
-        }
-
-        Ok(())
-    }
-}
-
-impl LoadWorker for Client {
-    async fn run_operation(&mut self) -> OperationResult {
-        OperationResult { bytes: 0, error: self.request().await.err().map(|error| format!("{error:#}")) }
-    }
 }

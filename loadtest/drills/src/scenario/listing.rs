@@ -6,7 +6,7 @@ use bulkhead_loadtest::{
     client::{FullListing, ListQuery, PayloadSigning, S3Target, Session},
     clock,
     fleet::{LocalCluster, ProcessRole},
-    populate::populate,
+    load::LoadAccount,
 };
 use clap::Args;
 use std::{sync::Arc, time::Duration};
@@ -98,10 +98,11 @@ fn key(prefix_count: u64, index: u64) -> String {
 }
 
 async fn create_keys(options: &ListingOptions, target: &Arc<S3Target>) -> anyhow::Result<String> {
-    let bucket = super::create_unique_bucket(target, "listing").await?;
+    let account = LoadAccount::with_new_bucket(target, "listing").await?;
     let started_at = clock::now();
     let prefix_count = options.prefixes;
-    populate(target, &bucket, 0..options.keys, options.clients, move |index| (key(prefix_count, index), 16)).await?;
+    account.populate(0..options.keys, 16, options.clients, move |index| key(prefix_count, index)).await?;
+    let bucket = account.bucket;
 
     let seconds = (clock::now() - started_at).as_secs_f64();
     println!(

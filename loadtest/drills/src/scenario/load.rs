@@ -4,14 +4,11 @@
 use crate::service_under_test::{ServiceOptions, ServiceUnderTest};
 use anyhow::Context;
 use bulkhead_loadtest::{
-    client::S3Target,
-    clock,
-    limits::ACCOUNT_CREATION_ATTEMPTS_MAX,
-    load::{LoadAccount, LoadEngine, LoadPhase, ProgressDisplay, ProgressMode, Workload},
+    load::{LoadAccount, LoadEngine, LoadPhase, LoadReport, ProgressDisplay, ProgressMode, Workload},
+    report::write_json,
 };
-use bulkhead_model::CellId;
 use clap::Args;
-use std::{path::PathBuf, sync::Arc, time::Duration};
+use std::{path::PathBuf, time::Duration};
 
 #[derive(Debug, Args)]
 pub struct LoadOptions {
@@ -56,30 +53,13 @@ pub async fn run(options: &LoadOptions) -> anyhow::Result<()> {
 
     let workload = read_workload(&options.workload)?;
     let service = options.service.connect_or_start().await?;
-    let accounts = create_accounts(
-        &service,
-        &workload,
-        if options.one_account { AccountSource::Configured } else { AccountSource::New },
-    )
-    .await?;
-
-    eprintln!("filling {} accounts", accounts.len());
-    let engine = LoadEngine::prepare(workload, accounts, options.seed).await?;
+    let source = if options.one_account { AccountSource::Configured } else { AccountSource::New };
+    let engine = prepare_engine(&service, workload, source, options.seed).await?;
     let phase = |name: &str, seconds| LoadPhase::new(name, Duration::from_secs(seconds), options.scale);
-    let mut progress_display = ProgressDisplay::with_mode(options.progress);
-    let report = engine
-        .run(&[phase("ramp-up", options.ramp_up), phase("hold", options.seconds)], |progress| {
-            progress_display.print_tick(progress)
-        })
-        .await?;
+    let phases = [phase("ramp-up", options.ramp_up), phase("hold", options.seconds)];
+    let report = run_and_print(&engine, &phases, ProgressDisplay::with_mode(options.progress)).await?;
 
-    progress_display.finish();
-    println!("{}", report.to_text_table());
-    if let Some(path) = &options.json {
-        std::fs::write(path, serde_json::to_vec_pretty(&report)?)
-            .with_context(|| format!("writing {}", path.display()))?;
-    }
-
+    write_json(options.json.as_deref(), &report)?;
     anyhow::ensure!(report.wrong_responses.is_empty(), "the service gave wrong answers");
     Ok(())
 }
@@ -107,49 +87,43 @@ pub enum AccountSource {
     NewInOneCell,
 }
 
-/// Creates the accounts of all of the workload's account groups, each with its own bucket.
-///
-/// # Errors
-/// Fails if an account or a bucket cannot be created.
-pub async fn create_accounts(
+/// Creates the accounts of all of the workload's groups, each with its own bucket, and writes their objects.
+pub async fn prepare_engine(
     service: &ServiceUnderTest,
-    workload: &Workload,
+    workload: Workload,
     source: AccountSource,
-) -> anyhow::Result<Vec<LoadAccount>> {
-    let timestamp = clock::unix_millis();
+    seed: u64,
+) -> anyhow::Result<LoadEngine> {
     let mut accounts = Vec::new();
-    let mut cell = None;
+    let mut required_cell = None;
     for group in &workload.groups {
         for number in 0..group.account_count {
-            let target = match source {
-                AccountSource::Configured => service.target.clone(),
-                AccountSource::New => service.new_account_target_and_cell(&format!("load-{}", group.name)).await?.0,
-                AccountSource::NewInOneCell => {
-                    create_account_in_cell(service, &mut cell, &format!("load-{}", group.name)).await?
-                }
-            };
+            let name = format!("load-{}-{number}", group.name);
+            if source == AccountSource::Configured {
+                accounts.push(LoadAccount::with_new_bucket(&service.target, &name).await?);
+                continue;
+            }
 
-            let bucket = format!("load-{timestamp}-{}-{number}", group.name);
-            super::create_first_bucket(&target, &bucket).await?;
-            accounts.push(LoadAccount { target, bucket });
+            let tenant = service
+                .create_tenant_in(&name, |cell| required_cell.as_ref().is_none_or(|required| required == cell))
+                .await?;
+            required_cell = (source == AccountSource::NewInOneCell).then_some(tenant.cell);
+            accounts.push(tenant.account);
         }
     }
 
-    Ok(accounts)
+    eprintln!("filling {} accounts", accounts.len());
+    LoadEngine::prepare(workload, accounts, seed).await
 }
 
-/// Creates accounts until one is placed in `cell`, and returns that one. If `cell` is `None`, it is set to the cell of
-/// the first account.
-async fn create_account_in_cell(
-    service: &ServiceUnderTest,
-    cell: &mut Option<CellId>,
-    name: &str,
-) -> anyhow::Result<Arc<S3Target>> {
-    for _ in 0..ACCOUNT_CREATION_ATTEMPTS_MAX {
-        let (target, assigned_cell) = service.new_account_target_and_cell(name).await?;
-        if *cell.get_or_insert_with(|| assigned_cell.clone()) == assigned_cell {
-            return Ok(target);
-        }
-    }
-    anyhow::bail!("none of {ACCOUNT_CREATION_ATTEMPTS_MAX} accounts was placed in cell {cell:?}")
+/// Runs the phases while showing their progress, and prints the report.
+pub async fn run_and_print(
+    engine: &LoadEngine,
+    phases: &[LoadPhase],
+    mut display: ProgressDisplay,
+) -> anyhow::Result<LoadReport> {
+    let report = engine.run(phases, |progress| display.print_tick(progress)).await?;
+    display.finish();
+    println!("{}", report.to_text_table());
+    Ok(report)
 }

@@ -16,11 +16,11 @@ use crate::{
     limits::{CONNECTION_WAIT_FRACTION_MAX, OVERLOAD_P99_MS},
     service_under_test::{ServiceOptions, ServiceUnderTest},
 };
-use anyhow::Context as _;
 use bulkhead_loadtest::{
     fleet::{ProcessInfo, ProcessRole},
     load::{LoadEngine, LoadPhase, LoadReport, PhaseResult, ProgressDisplay},
     machine,
+    report::write_json,
 };
 use clap::Args;
 use std::{collections::BTreeMap, path::PathBuf, time::Duration};
@@ -93,61 +93,43 @@ const EXTRA_OPEN_FILES: usize = 256;
 pub async fn run(options: &OverloadOptions) -> anyhow::Result<()> {
     let mut workload = load::read_workload(&options.workload)?;
     workload.groups.iter_mut().for_each(|group| group.connections_per_account = options.connections);
-    let group_connections = |group: &bulkhead_loadtest::load::AccountGroup| {
-        group.account_count as usize * usize::from(group.connections_per_account)
-    };
-    let connections = workload.groups.iter().map(group_connections).sum::<usize>();
+    let accounts: usize = workload.groups.iter().map(|group| group.account_count as usize).sum();
+    let connections = accounts * usize::from(options.connections);
     machine::raise_open_file_limit(connections + EXTRA_OPEN_FILES)?;
 
-    let unscaled_workload_rate: f64 =
-        workload.groups.iter().map(|group| group.rate * f64::from(group.account_count)).sum();
     let service = options.service.connect_or_start().await?;
-    let accounts = load::create_accounts(&service, &workload, load::AccountSource::NewInOneCell).await?;
-    eprintln!("filling {} accounts", accounts.len());
-
-    let engine = LoadEngine::prepare(workload, accounts, 1).await?.with_source_addresses(options.per_source);
+    let engine = load::prepare_engine(&service, workload, load::AccountSource::NewInOneCell, 1).await?;
+    let engine = engine.with_source_addresses(options.per_source);
     if options.own_cores > 0 {
         pin_processes_to_cores(&service, options.own_cores).await?;
     }
 
     let _cpu_limit = limit_node_cpu(&service, options.nodes_cpu).await?;
-    let max_rate = find_max_rate(&engine, unscaled_workload_rate, options).await?;
+    let max_rate = find_max_rate(&engine, options).await?;
     println!("highest load within the objective: {max_rate:.0} requests/s");
 
     let memory_monitor = PeakMemoryMonitor::start(&service.cluster).await?;
-    let mut reports = Vec::new();
-    let mut memory_peaks_by_run = Vec::new();
+    let run_phases = async |phases: Vec<LoadPhase>| {
+        let before = CpuUsage::read(&service).await?;
+        let report = load::run_and_print(&engine, &phases, ProgressDisplay::new()).await?;
+        println!("CPU: {}", CpuUsage::read(&service).await?.format_since(&before));
+        anyhow::Ok((report, memory_monitor.take_peaks()))
+    };
 
     // The first run measures memory without overload. Overload and recovery are one run, without a pause in between.
-    let phase_at = |percent: f64, seconds| phase_at_percent(percent, max_rate / unscaled_workload_rate, seconds);
+    let phase_at = |percent: f64, seconds| phase_at_percent(percent, max_rate / engine.rate(), seconds);
     let normal_seconds =
         options.seconds.max(seconds_to_use_all_connections(connections, max_rate * NORMAL_LOAD_PERCENT / 100.0));
     let overload_phases = OVERLOAD_PERCENTS.map(|percent| phase_at(percent, options.seconds));
     let recovery_phases = (0..options.seconds.div_ceil(EVALUATION_WINDOW_SECONDS))
         .map(|_| phase_at(NORMAL_LOAD_PERCENT, EVALUATION_WINDOW_SECONDS));
 
-    for phases in [
-        vec![phase_at(NORMAL_LOAD_PERCENT, normal_seconds)],
-        overload_phases.into_iter().chain(recovery_phases).collect(),
-    ] {
-        let before = CpuUsage::read(&service).await?;
-        let mut progress_display = ProgressDisplay::new();
-        let report = engine.run(&phases, |progress| progress_display.print_tick(progress)).await?;
-        progress_display.finish();
-        println!("{}", report.to_text_table());
-        println!("CPU: {}", CpuUsage::read(&service).await?.format_since(&before));
-        reports.push(report);
-        memory_peaks_by_run.push(memory_monitor.take_peaks());
-    }
+    let (_, baseline_peaks) = run_phases(vec![phase_at(NORMAL_LOAD_PERCENT, normal_seconds)]).await?;
+    let (report, overload_peaks) = run_phases(overload_phases.into_iter().chain(recovery_phases).collect()).await?;
+    write_json(options.json.as_deref(), &report)?;
 
-    let [_, report] = reports.as_slice() else { anyhow::bail!("two runs were made") };
-    if let Some(path) = &options.json {
-        std::fs::write(path, serde_json::to_vec_pretty(report)?)
-            .with_context(|| format!("writing {}", path.display()))?;
-    }
-
-    let mut violations = find_violations(options, max_rate, report);
-    violations.extend(memory_growth_violations(&memory_peaks_by_run[0], &memory_peaks_by_run[1]));
+    let mut violations = find_violations(options, max_rate, &report);
+    violations.extend(memory_growth_violations(&baseline_peaks, &overload_peaks));
     if options.report_only {
         return Ok(());
     }
@@ -182,13 +164,8 @@ async fn pin_processes_to_cores(service: &ServiceUnderTest, reserved_cores: usiz
 
 /// Limits the nodes to `percent` of one core, unless it is 0.
 async fn limit_node_cpu(service: &ServiceUnderTest, percent: u32) -> anyhow::Result<Option<CpuQuota>> {
-    let nodes = service
-        .cluster
-        .all_processes()
-        .await?
-        .into_iter()
-        .filter(|process| process.alive && process.role == ProcessRole::Cell);
-    let pids: Vec<u32> = nodes.filter_map(|process| process.pid).collect();
+    let nodes = service.cluster.processes_with_role(ProcessRole::Cell, None).await?;
+    let pids: Vec<u32> = nodes.iter().filter(|node| node.alive).filter_map(|node| node.pid).collect();
     (percent > 0).then(|| CpuQuota::new(&pids, percent)).transpose()
 }
 
@@ -239,11 +216,7 @@ fn phase_at_percent(percent: f64, full_load_scale: f64, seconds: u64) -> LoadPha
 /// Returns the highest request rate that meets the latency objective. Raises the load until the objective is missed
 /// twice in a row, because a single miss may be caused by other activity on the machine. If the objective has not been
 /// met at any load yet, two misses halve the load instead.
-async fn find_max_rate(
-    engine: &LoadEngine,
-    unscaled_workload_rate: f64,
-    options: &OverloadOptions,
-) -> anyhow::Result<f64> {
+async fn find_max_rate(engine: &LoadEngine, options: &OverloadOptions) -> anyhow::Result<f64> {
     let mut max_rate = 0.0_f64;
     let mut offered_rate = options.from;
     let mut previous_step_missed_objective = false;
@@ -251,7 +224,7 @@ async fn find_max_rate(
         let step = LoadPhase::new(
             format!("{offered_rate:.0}/s"),
             Duration::from_secs(EVALUATION_WINDOW_SECONDS),
-            offered_rate / unscaled_workload_rate,
+            offered_rate / engine.rate(),
         );
 
         let report = engine.run(&[step], |_| {}).await?;

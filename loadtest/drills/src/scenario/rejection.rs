@@ -6,13 +6,14 @@
 //! The run fails if either costs more than a tenth of serving the PUT.
 
 use super::bench::{find_serving_node, local_processes};
-use crate::service_under_test::{NewAccount, ServiceOptions};
+use crate::service_under_test::{ServiceOptions, Tenant};
 use anyhow::Context as _;
 use bulkhead_loadtest::{
-    client::{Outcome, Payload, PayloadSigning, RawRequest, S3Target, Session},
+    client::{Outcome, Payload, RawRequest, Session},
     clock,
-    closed_loop::{LoadWorker, OperationResult},
+    closed_loop::{LoadWorker, OperationResult, RunTiming},
     limits::AVAILABILITY_TIMEOUT,
+    load::LoadAccount,
     report::parse_size,
     resource_meter::ResourceMeter,
     workload::ObjectContent,
@@ -20,7 +21,7 @@ use bulkhead_loadtest::{
 use bulkhead_model::headers;
 use clap::Args;
 use http::Method;
-use std::{sync::Arc, time::Duration};
+use std::time::Duration;
 
 /// The highest allowed cost of rejecting a PUT, as a fraction of the cost of serving it.
 const REJECTION_COST_RATIO_MAX: f64 = 0.1;
@@ -82,17 +83,15 @@ pub struct RejectionOptions {
 /// Fails if a rejection costs too much, or the service is not on this machine.
 pub async fn run(options: &RejectionOptions) -> anyhow::Result<()> {
     let service = options.service.connect_or_start().await?;
-    let NewAccount { id, target, .. } = service.create_account("refusal").await?;
-    let bucket = super::create_unique_bucket(&target, "refusal").await?;
+    let Tenant { id, account, .. } = service.create_tenant("refusal").await?;
     let processes = local_processes(&service).await;
-    let node =
-        find_serving_node(&target, &bucket, &processes).await.context("no node of the cell is on this machine")?;
+    let node = find_serving_node(&account, &processes).await.context("no node of the cell is on this machine")?;
     let resource_meter = ResourceMeter::new(&processes, service.cluster.data_dir());
     let mut cpu_ms_per_put = Vec::new();
 
     for expected in ExpectedOutcome::ALL {
         service.cluster.set_account_limits(id, &["--write-requests", expected.write_rate_limit()]).await?;
-        let new_client = |index| Client::new(&node, &bucket, options.size, index, expected);
+        let new_client = |index| Client::new(&node, options.size, index, expected);
         let mut first_client = new_client(0);
         let is_limit_applied =
             clock::wait_until(AVAILABILITY_TIMEOUT, async || first_client.run_operation().await.error.is_none()).await;
@@ -100,7 +99,7 @@ pub async fn run(options: &RejectionOptions) -> anyhow::Result<()> {
 
         let workers = (0..options.clients).map(new_client).collect();
         let window = Duration::from_secs(options.seconds.max(1));
-        let (window_stats, resource_usage) = resource_meter.measure(workers, window).await;
+        let (window_stats, resource_usage) = resource_meter.measure(workers, RunTiming::with_ramp_up(window)).await;
         window_stats.errors.iter().for_each(|(error, count)| eprintln!("{count} times {error}"));
 
         let cpu_ms = resource_usage.server_cpu_ms_per_operation.context("the servers' CPU is not known")?;
@@ -136,9 +135,14 @@ struct Client {
 }
 
 impl Client {
-    fn new(node: &Arc<S3Target>, bucket: &str, object_bytes: u64, index: usize, expected: ExpectedOutcome) -> Self {
-        let session = Session::new(node.clone(), PayloadSigning::Unsigned);
-        Self { session, bucket: bucket.to_owned(), key: format!("key/{index}"), object_bytes, expected }
+    fn new(account: &LoadAccount, object_bytes: u64, index: usize, expected: ExpectedOutcome) -> Self {
+        Self {
+            session: account.session(),
+            bucket: account.bucket.clone(),
+            key: format!("key/{index}"),
+            object_bytes,
+            expected,
+        }
     }
 }
 

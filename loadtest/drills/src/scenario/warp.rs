@@ -8,11 +8,11 @@
 use crate::service_under_test::ServiceOptions;
 use anyhow::Context as _;
 use bulkhead_loadtest::{
-    client::{PayloadSigning, PutRequest, S3Target, Session},
+    client::{PutRequest, Session},
     clock,
     closed_loop::{LoadWorker, OperationResult, TimedResult, WRONG_BYTES_ERROR, run_worker},
     limits::COMPARE_FILL_CONNECTIONS,
-    populate::populate,
+    load::LoadAccount,
     report::{RequestLatencySummary, milliseconds, parse_size},
     workload::ObjectContent,
 };
@@ -112,11 +112,9 @@ pub async fn run(options: &WarpOptions) -> anyhow::Result<()> {
     );
 
     let service = options.service.connect_or_start().await?;
-    let bucket = super::create_unique_bucket(&service.target, "warp").await?;
+    let account = LoadAccount::with_new_bucket(&service.target, "warp").await?;
     let connections = COMPARE_FILL_CONNECTIONS.min(options.concurrent as u64);
-    let object_bytes = options.obj_size;
-    populate(&service.target, &bucket, 0..options.objects, connections, move |number| (key(number), object_bytes))
-        .await?;
+    account.populate(0..options.objects, options.obj_size, connections, key).await?;
 
     let started_at = clock::now();
     let wall_clock_start = clock::wall_time();
@@ -124,14 +122,10 @@ pub async fn run(options: &WarpOptions) -> anyhow::Result<()> {
     let next_key_number = Arc::new(AtomicU64::new(options.objects));
     let mut clients = JoinSet::new();
     for client_index in 0..options.concurrent {
-        clients.spawn(Client::new(options, &service.target, &bucket, client_index, next_key_number.clone()).run(end));
+        clients.spawn(Client::new(options, &account, client_index, next_key_number.clone()).run(end));
     }
 
-    let mut records = Vec::new();
-    while let Some(join_result) = clients.join_next().await {
-        records.extend(join_result?);
-    }
-
+    let mut records = clients.join_all().await.concat();
     records.sort_by_key(|record| record.started_at);
     println!("{}", format_summary(&records));
     if let Some(file) = &options.benchdata {
@@ -162,17 +156,11 @@ struct Client {
 }
 
 impl Client {
-    fn new(
-        options: &WarpOptions,
-        target: &Arc<S3Target>,
-        bucket: &str,
-        client_index: usize,
-        next_key_number: Arc<AtomicU64>,
-    ) -> Self {
+    fn new(options: &WarpOptions, account: &LoadAccount, client_index: usize, next_key_number: Arc<AtomicU64>) -> Self {
         let key_numbers = (0..options.objects).filter(|number| *number as usize % options.concurrent == client_index);
         Self {
-            session: Session::new(target.clone(), PayloadSigning::Unsigned),
-            bucket: bucket.to_owned(),
+            session: account.session(),
+            bucket: account.bucket.clone(),
             client_index,
             object_bytes: options.obj_size,
             operation_weights: [options.get_distrib, options.stat_distrib, options.put_distrib, options.delete_distrib],

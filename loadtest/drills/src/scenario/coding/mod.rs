@@ -108,13 +108,6 @@ impl PopulatedCell {
 /// # Errors
 /// Fails if a performance target is missed, or a read fails or returns wrong data.
 pub async fn run(options: &Options) -> anyhow::Result<()> {
-    tokio::select! {
-        result = measure(options) => result,
-        _ = tokio::signal::ctrl_c() => anyhow::bail!("interrupted"),
-    }
-}
-
-async fn measure(options: &Options) -> anyhow::Result<()> {
     let erasure = ErasureConfig::default();
     let mut performance_targets = PerformanceTargets::default();
     let total_size = format_size(options.objects * OBJECT_BYTES);

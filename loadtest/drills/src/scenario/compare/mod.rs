@@ -8,7 +8,10 @@ mod side;
 mod table;
 
 use anyhow::Context as _;
-use bulkhead_loadtest::compare::{self, Comparison};
+use bulkhead_loadtest::{
+    closed_loop::check_no_wrong_reads,
+    compare::{self, Comparison},
+};
 use clap::Args;
 use options::{CaseOptions, RunOptions};
 use side::SideOptions;
@@ -91,7 +94,8 @@ pub async fn run(options: &CompareOptions) -> anyhow::Result<()> {
     }
 
     println!("{}", table::footer());
-    table::check_no_wrong_reads(&comparisons)?;
+    let windows = comparisons.iter().flat_map(|comparison| comparison.windows_a.iter().chain(&comparison.windows_b));
+    check_no_wrong_reads(windows.flat_map(|window| &window.errors))?;
     options.fail_below.map_or(Ok(()), |ratio_min| check_not_slower(&comparisons, ratio_min))
 }
 

@@ -1,9 +1,8 @@
 //! The command-line options that select the cases and the windows of `compare`, `measure` and `fairness`.
 
-use anyhow::Context as _;
 use bulkhead_loadtest::{
     compare::{BenchmarkCase, CaseMatrix, Operation, WindowOptions},
-    report::parse_size,
+    report::{parse_size, write_json},
 };
 use clap::Args;
 use serde::Serialize;
@@ -82,7 +81,6 @@ impl RunOptions {
 
     /// Writes the results to the `--json` file. Call it after each case, so that an interrupted run keeps its results.
     pub fn save(&self, results: &[impl Serialize]) -> anyhow::Result<()> {
-        let Some(path) = &self.json else { return Ok(()) };
-        std::fs::write(path, serde_json::to_vec_pretty(results)?).with_context(|| format!("writing {}", path.display()))
+        write_json(self.json.as_deref(), results)
     }
 }

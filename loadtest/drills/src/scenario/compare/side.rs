@@ -7,6 +7,8 @@ use bulkhead_loadtest::{
     clock,
     compare::ComparedService,
     fleet::{LocalCluster, binaries_dir},
+    load::LoadAccount,
+    resource_meter::ResourceMeter,
     tls::TlsClient,
 };
 use clap::Args;
@@ -52,8 +54,8 @@ pub fn unique_bucket(prefix: &str) -> String {
 /// # Errors
 /// Fails if options are missing, or the service cannot be used.
 pub async fn connect(options: SideOptions, name: &str, bucket: String) -> anyhow::Result<ComparedService> {
-    let (target, pids, data_dir) = if options.location.contains("://") {
-        (Arc::new(options.target()?), options.pids, options.data_dir)
+    let (target, meter) = if options.location.contains("://") {
+        (Arc::new(options.target()?), ResourceMeter::for_pids(options.pids, options.data_dir.as_deref()))
     } else {
         connect_to_local_fleet(Path::new(&options.location), options.pids).await.with_context(|| name.to_owned())?
     };
@@ -64,7 +66,7 @@ pub async fn connect(options: SideOptions, name: &str, bucket: String) -> anyhow
         create_first_bucket(&target, &bucket).await.with_context(|| format!("{name} at {}", target.address()))?;
     }
 
-    Ok(ComparedService { name: name.to_owned(), target, bucket, server_pids: pids, data_dir })
+    Ok(ComparedService { name: name.to_owned(), account: LoadAccount { target, bucket }, meter })
 }
 
 impl SideOptions {
@@ -97,12 +99,14 @@ fn target_for_endpoints(endpoints: &str, credentials: Credentials) -> Result<S3T
     S3Target::for_nodes(&addresses, credentials)
 }
 
-type TargetPidsAndDataDir = (Arc<S3Target>, Vec<u32>, Option<PathBuf>);
-
 /// Reads credentials and processes of a fleet from its data directory.
-async fn connect_to_local_fleet(data_dir: &Path, pids: Vec<u32>) -> anyhow::Result<TargetPidsAndDataDir> {
+async fn connect_to_local_fleet(data_dir: &Path, pids: Vec<u32>) -> anyhow::Result<(Arc<S3Target>, ResourceMeter)> {
     let target = read_dev_env(&data_dir.join("dev.env"))?;
     let processes = LocalCluster::new(binaries_dir()?.join("bulkhead"), data_dir.to_owned()).all_processes().await?;
-    let running_pids = processes.iter().filter(|process| process.alive).filter_map(|process| process.pid).collect();
-    Ok((target, if pids.is_empty() { running_pids } else { pids }, Some(data_dir.to_owned())))
+    let meter = if pids.is_empty() {
+        ResourceMeter::new(&processes, data_dir)
+    } else {
+        ResourceMeter::for_pids(pids, Some(data_dir))
+    };
+    Ok((target, meter))
 }

@@ -1,7 +1,11 @@
 //! Formats the results of `compare` as a text table. The two compared services are called sides A and B, and each is
 //! measured in several time windows.
 
-use bulkhead_loadtest::compare::{Comparison, WindowResult};
+use bulkhead_loadtest::{
+    closed_loop::add_error_counts,
+    compare::{Comparison, WindowResult},
+};
+use std::collections::BTreeMap;
 
 /// Returns the table's header.
 pub fn header(a_name: &str, b_name: &str) -> String {
@@ -71,35 +75,14 @@ pub fn format_row(comparison: &Comparison) -> String {
     );
 
     for (name, windows) in [("A", &comparison.windows_a), ("B", &comparison.windows_b)] {
-        for (error, count) in count_errors(windows) {
+        let mut errors = BTreeMap::new();
+        windows.iter().for_each(|window| add_error_counts(&mut errors, &window.errors));
+        for (error, count) in errors {
             text.push_str(&format!("\n    {name}: {count} times {error}"));
         }
     }
 
     text
-}
-
-/// Checks that no read returned wrong bytes.
-///
-/// # Errors
-/// Fails if a read returned wrong bytes.
-pub fn check_no_wrong_reads(comparisons: &[Comparison]) -> anyhow::Result<()> {
-    let windows = comparisons.iter().flat_map(|comparison| comparison.windows_a.iter().chain(&comparison.windows_b));
-    let wrong_reads: u64 = windows
-        .flat_map(|window| &window.errors)
-        .filter(|(error, _)| error.starts_with("wrong bytes"))
-        .map(|(_, count)| count)
-        .sum();
-    anyhow::ensure!(wrong_reads == 0, "{wrong_reads} reads returned wrong bytes");
-    Ok(())
-}
-
-fn count_errors(windows: &[WindowResult]) -> std::collections::BTreeMap<&str, u64> {
-    let mut counts = std::collections::BTreeMap::new();
-    for (error, count) in windows.iter().flat_map(|window| &window.errors) {
-        *counts.entry(error.as_str()).or_default() += count;
-    }
-    counts
 }
 
 struct MeanMetrics {

@@ -44,13 +44,6 @@ enum Part {
 /// # Errors
 /// Fails if a performance target is missed, or a read returns wrong data.
 pub async fn run(options: &Options) -> anyhow::Result<()> {
-    tokio::select! {
-        result = measure(options) => result,
-        _ = tokio::signal::ctrl_c() => anyhow::bail!("interrupted"),
-    }
-}
-
-async fn measure(options: &Options) -> anyhow::Result<()> {
     let window_duration = Duration::from_secs(options.seconds);
     let mut performance_targets = PerformanceTargets::default();
     println!("{}", throttled_cell::setup_description());

@@ -8,14 +8,11 @@ use super::{
     },
 };
 use bulkhead_loadtest::{
-    client::{Outcome, PayloadSigning, PutRequest, Session},
-    closed_loop::{LoadWorker, OperationResult, RunTiming, WRONG_BYTES_ERROR, run_closed_loop},
-    load::LoadAccount,
-    workload::ObjectContent,
+    closed_loop::{RunTiming, check_no_wrong_reads, run_closed_loop},
+    load::{LoadAccount, Request},
 };
-use futures::future::try_join_all;
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
-use std::{sync::Arc, time::Duration};
+use std::time::Duration;
 
 /// Six disks must be at least this many times as fast as one.
 const SPEEDUP_MIN: f64 = 5.0;
@@ -26,7 +23,7 @@ const RAMP_UP: Duration = Duration::from_secs(2);
 /// so these numbers give equally long disk queues.
 const WRITERS_PER_DISK: u32 = 9;
 const READERS_PER_DISK: u32 = 27;
-const KEYS_PER_DISK: u32 = 100;
+const KEYS_PER_DISK: u64 = 100;
 
 #[derive(Debug, Clone, Copy)]
 enum Operation {
@@ -79,22 +76,12 @@ pub(super) async fn compare(
 /// Creates an account and writes the objects that the read measurement needs.
 async fn create_populated_account(cell: &ThrottledCell) -> anyhow::Result<LoadAccount> {
     let account = cell.tested_cell.create_account("throughput").await?.to_load_account();
-    let write_key_range = async |range_index: u32| {
-        let mut session = Session::new(account.target.clone(), PayloadSigning::Unsigned);
-        for key in (range_index * KEYS_PER_DISK..(range_index + 1) * KEYS_PER_DISK).map(prepopulated_key) {
-            session
-                .ensure_object(&account.bucket, &key, 1, ObjectContent::new(&key, 1, OBJECT_BYTES))
-                .await
-                .require_ok(&key)?;
-        }
-        anyhow::Ok(())
-    };
-
-    try_join_all((0..cell.disks_per_node).map(&write_key_range)).await?;
+    let disks = u64::from(cell.disks_per_node);
+    account.populate(0..disks * KEYS_PER_DISK, OBJECT_BYTES, disks, prepopulated_key).await?;
     Ok(account)
 }
 
-fn prepopulated_key(number: u32) -> String {
+fn prepopulated_key(number: u64) -> String {
     format!("stored/{number}")
 }
 
@@ -112,12 +99,15 @@ async fn measure_max_throughput(
     };
 
     let nodes = &cell.tested_cell.nodes;
-    let clients = (0..clients_per_disk * cell.disks_per_node).zip(nodes.iter().cycle()).map(|(number, node)| Client {
-        session: Session::new(Arc::new(account.target.with_address(node.s3_address)), PayloadSigning::Unsigned),
-        bucket: account.bucket.clone(),
-        operation,
-        key_count: KEYS_PER_DISK * cell.disks_per_node,
-        rng: StdRng::seed_from_u64(number.into()),
+    let key_count = KEYS_PER_DISK * u64::from(cell.disks_per_node);
+    let clients = (0..clients_per_disk * cell.disks_per_node).zip(nodes.iter().cycle()).map(|(number, node)| {
+        let mut rng = StdRng::seed_from_u64(number.into());
+        account.with_address(node.s3_address).client().into_worker(move |_| match operation {
+            Operation::Write => Request::Put { key: format!("written/{}", rng.random::<u64>()), bytes: OBJECT_BYTES },
+            Operation::Read => {
+                Request::Get { key: prepopulated_key(rng.random_range(0..key_count)), bytes: OBJECT_BYTES }
+            }
+        })
     });
 
     let load =
@@ -130,35 +120,8 @@ async fn measure_max_throughput(
     );
 
     for (error, count) in &window_stats.errors {
-        anyhow::ensure!(!error.starts_with(WRONG_BYTES_ERROR), "{error}");
         println!("       {count} times {error}");
     }
+    check_no_wrong_reads(&window_stats.errors)?;
     Ok(rate)
-}
-
-struct Client {
-    session: Session,
-    bucket: String,
-    operation: Operation,
-    key_count: u32,
-    rng: StdRng,
-}
-
-impl LoadWorker for Client {
-    async fn run_operation(&mut self) -> OperationResult {
-        match self.operation {
-            Operation::Write => {
-                let key = format!("written/{}", self.rng.random::<u64>());
-                let put = PutRequest::with_generated_content(&self.bucket, &key, 1, OBJECT_BYTES);
-                self.session.put(&put).await.map(|_| Ok(OBJECT_BYTES)).into()
-            }
-            Operation::Read => {
-                let key = prepopulated_key(self.rng.random_range(0..self.key_count));
-                match self.session.get(&self.bucket, &key).await {
-                    Outcome::Ok(download) => download.verify(ObjectContent::new(&key, 1, OBJECT_BYTES), 0).await.into(),
-                    failure => failure.map(|_| Ok(0)).into(),
-                }
-            }
-        }
-    }
 }

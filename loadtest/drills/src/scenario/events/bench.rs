@@ -5,17 +5,19 @@ use super::{cluster_options, create_notification_queues, new_session, parse_uplo
 use crate::{
     faults::PrivateCluster,
     limits::BENCH_VISIBILITY_TIMEOUT_SECONDS,
-    scenario::{create_unique_bucket, fixture::ScenarioFixture},
+    scenario::fixture::ScenarioFixture,
     service_under_test::{ServiceOptions, ServiceUnderTest},
 };
 use anyhow::{Context as _, ensure};
 use bulkhead_loadtest::{
     client::PutRequest,
     clock,
-    closed_loop::{OperationResult, WindowStats},
     compare::{self, BenchmarkCase, ComparedService, RateRatio, WindowOptions, WindowResult},
+    latency::LatencyHistogram,
     limits::{LONG_POLL_SECONDS, MESSAGE_BATCH_SIZE},
+    load::LoadAccount,
     machine,
+    resource_meter::ResourceMeter,
 };
 use clap::{Args, ValueEnum, value_parser};
 use futures::future::try_join_all;
@@ -90,18 +92,10 @@ pub async fn run(options: &Options) -> anyhow::Result<()> {
 
 async fn measure(options: &Options, fixture: &ScenarioFixture, part: Part) -> anyhow::Result<()> {
     let [queue_url] = create_notification_queues(fixture, [""]).await?;
-    let pids = server_pids(&fixture.service).await?;
-    let compared_service = |name: &str, bucket| ComparedService {
-        name: name.into(),
-        target: fixture.target.clone(),
-        bucket,
-        server_pids: pids.clone(),
-        data_dir: None,
-    };
-
-    let without_notifications =
-        compared_service("without a notification", create_unique_bucket(&fixture.target, "plain").await?);
-    let with_notifications = compared_service("with a notification", fixture.bucket.clone());
+    let plain_account = LoadAccount::with_new_bucket(&fixture.target, "plain").await?;
+    let without_notifications = compared_service("without a notification", &fixture.service, plain_account).await?;
+    let account = LoadAccount { target: fixture.target.clone(), bucket: fixture.bucket.clone() };
+    let with_notifications = compared_service("with a notification", &fixture.service, account).await?;
     let window_duration = Duration::from_secs(options.seconds);
     let window_options = WindowOptions {
         duration: window_duration,
@@ -138,16 +132,8 @@ impl EventsBenchmark<'_> {
             let service = ServiceUnderTest::from_private_cluster(
                 PrivateCluster::start(&std::path::absolute(previous_binaries_dir)?, cluster_options()).await?,
             )?;
-            let target = service.create_account("previous").await?.target;
-            let bucket = create_unique_bucket(&target, "plain").await?;
-            let pids = server_pids(&service).await?;
-            let previous_build_service = ComparedService {
-                name: "with the previous build".into(),
-                target,
-                bucket,
-                server_pids: pids,
-                data_dir: None,
-            };
+            let account = service.create_tenant("previous").await?.account;
+            let previous_build_service = compared_service("with the previous build", &service, account).await?;
             self.compare_cpu([&self.without_notifications, &previous_build_service]).await?;
         }
 
@@ -238,7 +224,7 @@ impl EventsBenchmark<'_> {
     async fn measure_latency(&self, load_description: &str) -> anyhow::Result<()> {
         let mut uploader = new_session(&self.fixture.target);
         let mut consumer = new_session(&self.fixture.target);
-        let mut latency_stats = WindowStats::empty();
+        let mut latencies = LatencyHistogram::default();
         let mut rng = StdRng::seed_from_u64(0);
         for number in 0..self.options.samples {
             let key = format!("latency-{number}");
@@ -266,17 +252,14 @@ impl EventsBenchmark<'_> {
                 "expected the event of {key}, got {events:?}"
             );
 
-            latency_stats.record(
-                OperationResult { bytes: 0, error: None },
-                received_at.saturating_duration_since(acknowledged_at),
-            );
+            latencies.record(received_at.saturating_duration_since(acknowledged_at));
             retry("deleting messages", async || consumer.delete_messages(&self.queue_url, &messages).await).await?;
         }
 
-        let [p50, p99, max] = [0.5, 0.99, 1.0].map(|quantile| latency_stats.latency.quantile_ms(quantile));
+        let [p50, p99, max] = [0.5, 0.99, 1.0].map(|quantile| latencies.quantile_ms(quantile));
         println!(
             "Latency of {} events {load_description}: p50 {p50:.1} ms, p99 {p99:.1} ms, max {max:.1} ms",
-            latency_stats.successful_operations
+            latencies.count()
         );
         Ok(())
     }
@@ -338,9 +321,15 @@ impl EventsBenchmark<'_> {
     }
 }
 
-async fn server_pids(service: &ServiceUnderTest) -> anyhow::Result<Vec<u32>> {
+async fn compared_service(
+    name: &str,
+    service: &ServiceUnderTest,
+    account: LoadAccount,
+) -> anyhow::Result<ComparedService> {
     let processes = service.cluster.all_processes().await?;
-    processes.iter().map(|process| process.pid.with_context(|| format!("{} is not running", process.name))).collect()
+    let pids = processes.iter().map(|process| process.pid.with_context(|| format!("{} is not running", process.name)));
+    let meter = ResourceMeter::for_pids(pids.collect::<anyhow::Result<_>>()?, None);
+    Ok(ComparedService { name: name.into(), account, meter })
 }
 
 /// Fails unless PUTs succeeded in the window, and the only errors were caused by overload.

@@ -13,18 +13,19 @@
 
 mod noise;
 mod quiet;
-mod tenants;
 
 use crate::{
     faults::ClusterOptions,
-    service_under_test::{ServiceOptions, ServiceUnderTest},
+    service_under_test::{ServiceOptions, ServiceUnderTest, Tenant},
 };
-use bulkhead_loadtest::closed_loop::{RunTiming, WindowStats};
+use bulkhead_loadtest::{
+    closed_loop::{RunTiming, WindowStats},
+    load::LoadAccount,
+};
 use clap::Args;
 use noise::{NoiseDestination, NoiseKind, NoiseOptions};
-use quiet::{Operation, QuietStats};
-use std::{fmt, time::Duration};
-use tenants::Tenant;
+use quiet::QuietStats;
+use std::{collections::BTreeMap, fmt, time::Duration};
 
 #[derive(Debug, Args)]
 pub struct NeighboursOptions {
@@ -68,6 +69,7 @@ pub struct NeighboursOptions {
     report_only: bool,
 }
 
+const SMALL_OBJECT_BYTES: u64 = 4 << 10;
 /// The minimum share of the planned load that the noisy account must send while its cell throttles it.
 const OFFERED_LOAD_FRACTION_MIN: f64 = 0.9;
 /// The pause between windows, in which the work of the previous window can finish.
@@ -98,21 +100,16 @@ async fn run_all_noise_kinds(options: &NeighboursOptions, has_isolation: bool) -
     let service = if has_isolation && !options.both {
         options.service.connect_or_start().await?
     } else {
-        options
-            .service
-            .start_private_cluster(ClusterOptions {
-                without_admission_control: !has_isolation,
-                ..ClusterOptions::default()
-            })
-            .await?
+        let cluster_options = ClusterOptions { without_admission_control: !has_isolation, ..ClusterOptions::default() };
+        options.service.start_private_cluster(cluster_options).await?
     };
 
-    let noisy_tenant = tenants::create_noisy_tenant(&service).await?;
-    let quiet_tenants = tenants::create_quiet_tenants(options.quiet, &noisy_tenant, &service).await?;
+    let noisy_tenant = service.create_tenant("noisy").await?;
+    let quiet_accounts = quiet::create_accounts(&service, &noisy_tenant.cell, options.quiet).await?;
     println!("{} isolation:", if has_isolation { "with" } else { "without" });
     println!("{TABLE_HEADER}");
 
-    let test_run = TestRun { options, service: &service, noisy_tenant: &noisy_tenant.0, quiet_tenants: &quiet_tenants };
+    let test_run = TestRun { options, service: &service, noisy_tenant: &noisy_tenant, quiet_accounts: &quiet_accounts };
     let mut violations = Vec::new();
     for &kind in &options.kinds {
         violations.extend(test_run.measure_with_noise(kind, has_isolation).await?);
@@ -125,7 +122,7 @@ struct TestRun<'r> {
     options: &'r NeighboursOptions,
     service: &'r ServiceUnderTest,
     noisy_tenant: &'r Tenant,
-    quiet_tenants: &'r [Tenant],
+    quiet_accounts: &'r [LoadAccount],
 }
 
 /// The results of a window with noise, and the quiet accounts' stats in the windows before and after it.
@@ -138,7 +135,7 @@ struct RoundResult {
 impl RoundResult {
     /// Ratio of the quiet accounts' p99 with noise to that without.
     fn p99_ratio(&self) -> f64 {
-        self.with_noise.latency_ms(P99) / self.without_noise.latency_ms(P99)
+        self.with_noise.latency().quantile_ms(P99) / self.without_noise.latency().quantile_ms(P99)
     }
 }
 
@@ -153,18 +150,10 @@ impl TestRun<'_> {
         // each client may have one more request in flight.
         let served_rate = if is_limit_enforced { kind.allowed_rate() } else { kind.offered_rate(self.options.times) };
         let keys_per_round = (served_rate * options.seconds as f64 * 2.0) as u64 + options.clients as u64;
-        tenants::populate_noisy_bucket(kind, self.noisy_tenant, keys_per_round * options.rounds).await?;
+        noise::populate(&self.noisy_tenant.account, kind, keys_per_round * options.rounds).await?;
         self.set_noisy_account_limit(kind, &kind.limit_option_and_value().1.to_string()).await?;
 
-        let rounds = self
-            .run_rounds(NoiseOptions {
-                kind,
-                limit_multiple: options.times,
-                clients: options.clients,
-                delete_key_range: (0, keys_per_round),
-            })
-            .await;
-
+        let rounds = self.run_rounds(kind, keys_per_round).await;
         self.set_noisy_account_limit(kind, "default").await?;
         let rounds = rounds?;
         for round in &rounds {
@@ -185,17 +174,17 @@ impl TestRun<'_> {
     }
 
     /// Alternates windows without and with noise.
-    async fn run_rounds(&self, noise_options: NoiseOptions) -> anyhow::Result<Vec<RoundResult>> {
+    async fn run_rounds(&self, kind: NoiseKind, keys_per_round: u64) -> anyhow::Result<Vec<RoundResult>> {
+        let noise_in_round = |round: u64| NoiseOptions {
+            kind,
+            limit_multiple: self.options.times,
+            clients: self.options.clients,
+            delete_key_range: (round * keys_per_round, (round + 1) * keys_per_round),
+        };
+
         let mut rounds = Vec::new();
-        let (mut before, _) = self.run_window(noise_options, NoiseDestination::NullServer).await?;
-        for round in 0..self.options.rounds {
-            let noise_options = NoiseOptions {
-                delete_key_range: (
-                    round * noise_options.delete_key_range.1,
-                    (round + 1) * noise_options.delete_key_range.1,
-                ),
-                ..noise_options
-            };
+        let (mut before, _) = self.run_window(noise_in_round(0), NoiseDestination::NullServer).await?;
+        for noise_options in (0..self.options.rounds).map(noise_in_round) {
             let (with_noise, noise_stats) = self.run_window(noise_options, NoiseDestination::Service).await?;
             let (after, _) = self.run_window(noise_options, NoiseDestination::NullServer).await?;
             rounds.push(RoundResult { without_noise: before.merged_with(&after), with_noise, noise_stats });
@@ -216,20 +205,19 @@ impl TestRun<'_> {
         let run_timing = RunTiming { ramp_up: window / 4, measuring_window: window + window / 4 };
         let quiet_stats = async {
             tokio::time::sleep(run_timing.ramp_up).await;
-            quiet::measure(self.quiet_tenants, rate, window).await
+            quiet::measure(self.quiet_accounts, rate, window).await
         };
 
-        let (noise_stats, stats) =
-            tokio::join!(noise::generate(self.noisy_tenant, noise_options, run_timing, destination), quiet_stats);
+        let (noise_stats, stats) = tokio::join!(
+            noise::generate(&self.noisy_tenant.account, noise_options, run_timing, destination),
+            quiet_stats
+        );
         tokio::time::sleep(PAUSE_BETWEEN_WINDOWS).await;
         Ok((stats?, noise_stats?))
     }
 
     async fn set_noisy_account_limit(&self, kind: NoiseKind, value: &str) -> anyhow::Result<()> {
-        self.service
-            .cluster
-            .set_account_limits(self.noisy_tenant.account, &[kind.limit_option_and_value().0, value])
-            .await
+        self.service.cluster.set_account_limits(self.noisy_tenant.id, &[kind.limit_option_and_value().0, value]).await
     }
 }
 
@@ -241,6 +229,10 @@ fn offered_per_second(window_stats: &WindowStats) -> f64 {
     } else {
         0.0
     }
+}
+
+fn count_rejections(errors: &BTreeMap<String, u64>) -> u64 {
+    errors.iter().filter(|(error, _)| error.starts_with("503")).map(|(_, count)| count).sum()
 }
 
 /// A row of the table.
@@ -257,21 +249,19 @@ impl fmt::Display for TableRow<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let RoundResult { without_noise, with_noise, noise_stats } = self.round;
         let limit = self.limit.map_or_else(|| "-".to_owned(), |limit| format!("{limit:.1}"));
-        let throttled: u64 =
-            noise_stats.errors.iter().filter(|(error, _)| error.starts_with("503")).map(|(_, count)| count).sum();
+        let throttled = count_rejections(&noise_stats.errors);
         let offered_rate = offered_per_second(noise_stats);
         let served_rate = noise_stats.per_second();
         write!(f, "{:12} {limit:>8} {offered_rate:>9.1} {served_rate:>8.1} {throttled:>8} |", self.kind.name())?;
 
         for stats in [without_noise, with_noise] {
-            let p50 = stats.latency_ms(0.5);
-            let p99 = stats.latency_ms(P99);
-            let [put, get] =
-                [Operation::Write, Operation::Read].map(|operation| stats.operation_latency_ms(operation, P99));
+            let p50 = stats.latency().quantile_ms(0.5);
+            let p99 = stats.latency().quantile_ms(P99);
+            let [put, get] = [&stats.writes, &stats.reads].map(|latency| latency.quantile_ms(P99));
             write!(f, " {p50:>8.1} {p99:>8.1} ({put:.1} / {get:.1}) |")?;
         }
 
-        write!(f, " {:>6.2} {:>7}", self.round.p99_ratio(), with_noise.rejected_count)
+        write!(f, " {:>6.2} {:>7}", self.round.p99_ratio(), count_rejections(&with_noise.errors))
     }
 }
 
@@ -289,9 +279,6 @@ impl RoundResult {
 /// evaluated.
 fn print_stats_and_find_violations(p99_ratio_max: f64, kind: NoiseKind, rounds: &[RoundResult]) -> Vec<String> {
     let kind = kind.name();
-    let (errors, rejected) = rounds.iter().fold((0, 0), |(errors, rejected), round| {
-        (errors + round.with_noise.errors.values().sum::<u64>(), rejected + round.with_noise.rejected_count)
-    });
     let mut ratios: Vec<f64> = rounds.iter().map(RoundResult::p99_ratio).collect();
     ratios.sort_unstable_by(f64::total_cmp);
 
@@ -299,7 +286,7 @@ fn print_stats_and_find_violations(p99_ratio_max: f64, kind: NoiseKind, rounds: 
     let min_ratio = ratios.first().copied().unwrap_or(median);
     let max_ratio = ratios.last().copied().unwrap_or(median);
     let total = |select: fn(&RoundResult) -> &QuietStats| {
-        rounds.iter().fold(QuietStats::new(), |total, round| total.merged_with(select(round)))
+        rounds.iter().fold(QuietStats::default(), |total, round| total.merged_with(select(round)))
     };
     let without_noise = total(|round| &round.without_noise);
     let with_noise = total(|round| &round.with_noise);
@@ -308,13 +295,15 @@ fn print_stats_and_find_violations(p99_ratio_max: f64, kind: NoiseKind, rounds: 
         "{kind}: p99 {median:.2} times that without noise, the median of {} rounds ({min_ratio:.2} to {max_ratio:.2}); \
          over all rounds {:.1} ms instead of {:.1} ms, {} requests",
         rounds.len(),
-        with_noise.latency_ms(P99),
-        without_noise.latency_ms(P99),
-        with_noise.count(),
+        with_noise.latency().quantile_ms(P99),
+        without_noise.latency().quantile_ms(P99),
+        with_noise.latency().count(),
     );
 
     let mut violations = Vec::new();
+    let errors: u64 = with_noise.errors.values().sum();
     if errors > 0 {
+        let rejected = count_rejections(&with_noise.errors);
         violations.push(format!("{kind}: {errors} requests of quiet accounts failed, {rejected} of them refused"));
     }
 
@@ -343,13 +332,13 @@ mod tests {
     use super::*;
 
     fn stats_with_latency(milliseconds: u64) -> QuietStats {
-        let mut stats = QuietStats::new();
-        stats.record(Operation::Read, Duration::from_millis(milliseconds));
+        let mut stats = QuietStats::default();
+        stats.reads.record(Duration::from_millis(milliseconds));
         stats
     }
 
     fn round(without_noise: u64, with_noise: u64) -> RoundResult {
-        let noise_stats = WindowStats { successful_operations: 1, seconds: 1.0, ..WindowStats::empty() };
+        let noise_stats = WindowStats { successful_operations: 1, seconds: 1.0, ..WindowStats::default() };
         RoundResult {
             without_noise: stats_with_latency(without_noise),
             with_noise: stats_with_latency(with_noise),

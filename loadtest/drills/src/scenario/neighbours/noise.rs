@@ -6,13 +6,13 @@
 //! blueprint gives an account the same share by default. The remaining capacity is left to the other (*quiet*)
 //! accounts.
 
-use super::tenants::{SMALL_OBJECT_BYTES, Tenant, key_to_delete};
+use super::SMALL_OBJECT_BYTES;
 use crate::idle_priority::run_at_idle_priority;
 use bulkhead_loadtest::{
-    client::{ListQuery, Outcome, Session},
     clock,
     closed_loop::{LoadWorker, OperationResult, RunTiming, WindowStats, run_closed_loop},
     limits::POLL_INTERVAL,
+    load::{BucketClient, LoadAccount, Request},
     null_server,
 };
 use std::{
@@ -25,6 +25,9 @@ use std::{
 use tokio::task::JoinSet;
 
 const LARGE_OBJECT_BYTES: u64 = 8 << 20;
+/// The number of keys in the bucket that the noisy account lists.
+const LISTED_KEY_COUNT: u64 = 2_000;
+const FILL_CLIENTS: u64 = 64;
 
 /// Requests that the noisy account sends.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
@@ -94,33 +97,43 @@ pub enum NoiseDestination {
     NullServer,
 }
 
+/// Creates the keys that the noisy account lists, or the `delete_count` keys that it deletes.
+pub async fn populate(account: &LoadAccount, kind: NoiseKind, delete_count: u64) -> anyhow::Result<()> {
+    let (prefix, key_count) = match kind {
+        NoiseKind::SmallPuts | NoiseKind::LargePuts => return Ok(()),
+        NoiseKind::Listings => ("listed", LISTED_KEY_COUNT),
+        NoiseKind::Deletes => ("deleted", delete_count),
+    };
+    account.populate(0..key_count, 16, FILL_CLIENTS, move |number| format!("{prefix}/{number}")).await
+}
+
 /// Sends the noise for the duration of `run_timing`, from a thread with the lowest priority. Real tenants run on other
 /// machines, so the cost of sending must not affect the quiet accounts.
 ///
 /// # Errors
 /// Fails if the thread cannot be started, or the null server cannot bind a port.
 pub async fn generate(
-    tenant: &Tenant,
+    account: &LoadAccount,
     noise_options: NoiseOptions,
     run_timing: RunTiming,
     destination: NoiseDestination,
 ) -> anyhow::Result<WindowStats> {
-    let tenant = tenant.clone();
+    let account = account.clone();
     let work = move || async move {
         if destination == NoiseDestination::Service {
-            return Ok(run_clients(&tenant, noise_options, run_timing).await);
+            return Ok(run_clients(&account, noise_options, run_timing).await);
         }
         let (listener, address) = null_server::listen(0).await?;
         // The server runs on this thread, so that it has the same low priority.
         let mut server = JoinSet::new();
         server.spawn(null_server::reject_all(listener));
-        Ok(run_clients(&tenant.with_address(address), noise_options, run_timing).await)
+        Ok(run_clients(&account.with_address(address), noise_options, run_timing).await)
     };
 
     run_at_idle_priority("noise", work).await?
 }
 
-async fn run_clients(tenant: &Tenant, noise_options: NoiseOptions, run_timing: RunTiming) -> WindowStats {
+async fn run_clients(account: &LoadAccount, noise_options: NoiseOptions, run_timing: RunTiming) -> WindowStats {
     // The clients' first requests are spread over one interval.
     let now = clock::now();
     let NoiseOptions { kind, limit_multiple, clients, delete_key_range: (first_key_number, end_key_number) } =
@@ -131,11 +144,9 @@ async fn run_clients(tenant: &Tenant, noise_options: NoiseOptions, run_timing: R
     let stop_at = now + run_timing.ramp_up + run_timing.measuring_window + POLL_INTERVAL;
 
     let new_client = |client_index| NoisyClient {
-        tenant: tenant.clone(),
-        session: tenant.session(),
+        client: account.client(),
         kind,
         client_index,
-        request_count: 0,
         next_key_number: next_key_number.clone(),
         end_key_number,
         pending_delete: None,
@@ -149,11 +160,9 @@ async fn run_clients(tenant: &Tenant, noise_options: NoiseOptions, run_timing: R
 
 /// A client of the noisy account.
 struct NoisyClient {
-    tenant: Tenant,
-    session: Session,
+    client: BucketClient,
     kind: NoiseKind,
     client_index: usize,
-    request_count: u64,
     /// The number of the next key to delete, shared by all clients. Deletion stops before `end_key_number`.
     next_key_number: Arc<AtomicU64>,
     end_key_number: u64,
@@ -168,7 +177,6 @@ struct NoisyClient {
 
 impl LoadWorker for NoisyClient {
     async fn run_operation(&mut self) -> OperationResult {
-        self.request_count += 1;
         tokio::time::sleep_until(self.due_at.min(self.stop_at).into()).await;
         if self.due_at >= self.stop_at {
             return OperationResult { bytes: 0, error: None };
@@ -178,35 +186,27 @@ impl LoadWorker for NoisyClient {
         // only one request at a time.
         self.due_at = (self.due_at + self.interval).max(clock::now());
 
-        let bucket = self.tenant.bucket.clone();
-        let session = &mut self.session;
-        let key = format!("noise/{}/{}", self.client_index, self.request_count % 4);
-        let outcome = match self.kind {
-            NoiseKind::SmallPuts => self.tenant.put(session, &key, SMALL_OBJECT_BYTES).await,
-            NoiseKind::LargePuts => {
-                self.tenant.put(session, &format!("noise/{}", self.client_index), LARGE_OBJECT_BYTES).await
+        let prefix = format!("noise/{}", self.client_index);
+        let request = match self.kind {
+            NoiseKind::SmallPuts => {
+                Request::Put { key: format!("{prefix}/{}", self.client.request_number % 4), bytes: SMALL_OBJECT_BYTES }
             }
-            NoiseKind::Listings => {
-                let query = ListQuery { bucket: &bucket, prefix: "listed/", ..ListQuery::default() };
-                session.list_page(&query, None).await.map(drop)
-            }
+            NoiseKind::LargePuts => Request::Put { key: prefix, bytes: LARGE_OBJECT_BYTES },
+            NoiseKind::Listings => Request::ListFirstPage { prefix: "listed/" },
             NoiseKind::Deletes => {
                 let key_number =
                     *self.pending_delete.get_or_insert_with(|| self.next_key_number.fetch_add(1, Ordering::Relaxed));
                 if key_number >= self.end_key_number {
-                    return OperationResult {
-                        bytes: 0,
-                        error: Some("no key is left to be deleted: give it more".to_owned()),
-                    };
+                    let error = "no key is left to be deleted: give it more".to_owned();
+                    return OperationResult { bytes: 0, error: Some(error) };
                 }
-
-                let outcome = session.delete(&bucket, &key_to_delete(key_number)).await;
-                self.pending_delete = self.pending_delete.filter(|_| !matches!(outcome, Outcome::Ok(())));
-                outcome
+                Request::Delete { key: format!("deleted/{key_number}") }
             }
         };
 
-        OperationResult { bytes: 0, error: outcome.into_result().err() }
+        let result = OperationResult::from(self.client.send(&request).await);
+        self.pending_delete = self.pending_delete.filter(|_| result.error.is_some());
+        result
     }
 }
 
