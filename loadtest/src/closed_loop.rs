@@ -9,7 +9,10 @@ use parking_lot::Mutex;
 use std::{
     collections::BTreeMap,
     ops::Range,
-    sync::Arc,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
     time::{Duration, Instant},
 };
 use tokio::task::JoinSet;
@@ -177,6 +180,38 @@ pub async fn run_closed_loop<W: LoadWorker>(
 
     total.seconds = timing.measuring_window.as_secs_f64();
     total
+}
+
+/// Workers that run until they are stopped or dropped.
+#[derive(Default)]
+pub struct BackgroundWorkers {
+    stop: Arc<AtomicBool>,
+    tasks: JoinSet<()>,
+}
+
+impl BackgroundWorkers {
+    /// Starts a worker. See [`run_worker`].
+    pub fn spawn<R: Send + 'static>(
+        &mut self,
+        worker: impl LoadWorker<R>,
+        interval: Option<Duration>,
+        record: impl FnMut(TimedResult<R>) + Send + 'static,
+    ) {
+        let stop = self.stop.clone();
+        self.tasks.spawn(run_worker(worker, interval, move |_| stop.load(Ordering::Relaxed), record));
+    }
+
+    /// Lets every worker finish its operation.
+    ///
+    /// # Errors
+    /// Fails if a worker panicked.
+    pub async fn stop(&mut self) -> anyhow::Result<()> {
+        self.stop.store(true, Ordering::Relaxed);
+        while let Some(result) = self.tasks.join_next().await {
+            result?;
+        }
+        Ok(())
+    }
 }
 
 /// Starts a task for each worker. The tasks share `items`: each calls `process` for one item after the other, and

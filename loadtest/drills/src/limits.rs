@@ -7,12 +7,16 @@ use std::time::Duration;
 pub const LARGE_OBJECT_RESIDENT_BYTES_MAX: u64 = 300 << 20;
 /// The part size of large uploads. With S3's limit of 10,000 parts, it allows objects of more than 300 GiB.
 pub const PART_BYTES: u64 = 32 << 20;
+/// The number of accounts that a test creates until one is placed in the required cell.
+pub const PLACEMENT_ATTEMPTS_MAX: usize = 40;
 /// The timeout of a request in fault tests. After it, the request's outcome is unknown.
 pub const SCENARIO_REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// Time within which a killed process must stop using its simulated file system, so that it can be unmounted.
 pub const UNMOUNT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Time within which a node must reach the fail point (a named place in the code) at which it was configured to crash.
 pub const FAIL_POINT_TIMEOUT: Duration = Duration::from_secs(20);
+/// The time for which the cell of a benchmark accepts injected faults.
+pub const FAULT_INJECTION_ALLOWED_DURATION: Duration = Duration::from_secs(12 * 60 * 60);
 /// The longest time for which a round of a fault test runs its load before it injects the fault.
 pub const FAULT_DELAY_MAX: Duration = Duration::from_millis(1500);
 /// The longest time that a round of a fault test waits before it restarts killed processes.

@@ -1,13 +1,15 @@
 //! Finds the endpoint and account of the service under test in the options, the environment, or the file that
 //! `bulkhead dev up` writes. Alternatively, starts a private cluster: a temporary local fleet for this run.
 
-use crate::faults::{ClusterOptions, PrivateCluster};
+use crate::{
+    faults::{ClusterOptions, PrivateCluster},
+    limits::PLACEMENT_ATTEMPTS_MAX,
+};
 use anyhow::Context;
 use bulkhead_loadtest::{
     client::{Credentials, S3Target},
     clock,
     fleet::{LocalCluster, binaries_dir},
-    limits::ACCOUNT_CREATION_ATTEMPTS_MAX,
     load::LoadAccount,
 };
 use bulkhead_model::{AccountId, CellId};
@@ -85,10 +87,9 @@ impl ServiceOptions {
         if self.private_cluster {
             return ServiceUnderTest::from_private_cluster(PrivateCluster::start(&binaries, cluster_options).await?);
         }
-        let settings =
-            ConnectionSettings { explicit_settings: self.explicit_settings(), file: self.data.join("dev.env") };
+        let target = read_target(&self.data.join("dev.env"), self.explicit_settings())?;
         let cluster = LocalCluster::new(binaries.join("bulkhead"), self.data.clone());
-        Ok(ServiceUnderTest { target: settings.target()?, cluster, private_cluster: None })
+        Ok(ServiceUnderTest { target, cluster, private_cluster: None })
     }
 
     /// Starts a private cluster with the given options.
@@ -118,30 +119,14 @@ impl ServiceUnderTest {
     /// # Errors
     /// Fails if the cluster's settings cannot be read.
     pub fn from_private_cluster(private_cluster: PrivateCluster) -> anyhow::Result<Self> {
-        let settings = ConnectionSettings {
-            explicit_settings: BTreeMap::new(),
-            file: private_cluster.fleet().data_dir().join("dev.env"),
-        };
         Ok(Self {
-            target: settings.target()?,
+            target: read_dev_env(&private_cluster.fleet().data_dir().join("dev.env"))?,
             cluster: private_cluster.fleet().cluster().clone(),
             private_cluster: Some(private_cluster),
         })
     }
 
-    /// Creates an account. Returns an [`S3Target`] with its credentials at the same endpoint, and the account's cell.
-    ///
-    /// # Errors
-    /// Fails if there is no local cluster with a control plane.
-    pub async fn new_account_target_and_cell(&self, name: &str) -> anyhow::Result<(Arc<S3Target>, CellId)> {
-        let NewAccount { target, cell, .. } = self.create_account(name).await?;
-        Ok((target, cell))
-    }
-
-    /// Like [`Self::new_account_target_and_cell`], but also returns the account's id.
-    ///
-    /// # Errors
-    /// See [`Self::new_account_target_and_cell`].
+    /// Creates an account without a bucket. Requires a local cluster with a control plane.
     pub async fn create_account(&self, name: &str) -> anyhow::Result<NewAccount> {
         let account = self.cluster.create_account(&format!("{name}-{}", clock::unix_millis())).await?;
         let credentials = Credentials {
@@ -160,18 +145,18 @@ impl ServiceUnderTest {
 
     /// Creates accounts until the control plane places one in a suitable cell, and gives that account a bucket.
     pub async fn create_tenant_in(&self, name: &str, is_suitable: impl Fn(&CellId) -> bool) -> anyhow::Result<Tenant> {
-        for _ in 0..ACCOUNT_CREATION_ATTEMPTS_MAX {
+        for _ in 0..PLACEMENT_ATTEMPTS_MAX {
             let NewAccount { id, target, cell } = self.create_account(name).await?;
             if is_suitable(&cell) {
                 return Ok(Tenant { id, cell, account: LoadAccount::with_new_bucket(&target, name).await? });
             }
         }
-        anyhow::bail!("none of {ACCOUNT_CREATION_ATTEMPTS_MAX} accounts for {name} was placed in the required cell")
+        anyhow::bail!("none of {PLACEMENT_ATTEMPTS_MAX} accounts for {name} was placed in the required cell")
     }
 
-    /// The private cluster, if the service runs on one.
-    pub fn private_cluster(&mut self) -> Option<&mut PrivateCluster> {
-        self.private_cluster.as_mut()
+    /// The private cluster. Fails if the service does not run on one.
+    pub fn private_cluster(&mut self) -> anyhow::Result<&mut PrivateCluster> {
+        self.private_cluster.as_mut().context("there is no private cluster")
     }
 
     /// The last lines of all logs of a private cluster, for failure reports.
@@ -185,32 +170,27 @@ impl ServiceUnderTest {
 /// # Errors
 /// Fails if a setting is missing.
 pub fn read_dev_env(file: &Path) -> anyhow::Result<Arc<S3Target>> {
-    ConnectionSettings { explicit_settings: BTreeMap::new(), file: file.to_owned() }.target()
+    read_target(file, BTreeMap::new())
 }
 
-/// Settings from the command line, with a file for the missing ones.
-struct ConnectionSettings {
-    explicit_settings: BTreeMap<String, String>,
-    file: PathBuf,
-}
+/// Uses the settings from the command line, and `file` for the missing ones.
+fn read_target(file: &Path, explicit_settings: BTreeMap<String, String>) -> anyhow::Result<Arc<S3Target>> {
+    let mut settings = read_assignments(file);
+    settings.extend(explicit_settings);
+    let setting = |name: &str| {
+        let file = file.display();
+        settings
+            .get(name)
+            .cloned()
+            .with_context(|| format!("{name} is neither given nor in {file}; start a cluster with `make up`"))
+    };
 
-impl ConnectionSettings {
-    fn target(&self) -> anyhow::Result<Arc<S3Target>> {
-        let file_settings = read_assignments(&self.file);
-        let setting = |name: &str| {
-            let value = self.explicit_settings.get(name).or_else(|| file_settings.get(name)).cloned();
-            let file = self.file.display();
-            value.with_context(|| format!("{name} is neither given nor in {file}; start a cluster with `make up`"))
-        };
-
-        let credentials = Credentials {
-            access_key_id: setting("AWS_ACCESS_KEY_ID")?,
-            secret_access_key: setting("AWS_SECRET_ACCESS_KEY")?,
-            region: setting("AWS_REGION").unwrap_or_else(|_| "us-east-1".to_owned()),
-        };
-
-        Ok(Arc::new(S3Target::new(&setting("AWS_ENDPOINT_URL")?, credentials)?))
-    }
+    let credentials = Credentials {
+        access_key_id: setting("AWS_ACCESS_KEY_ID")?,
+        secret_access_key: setting("AWS_SECRET_ACCESS_KEY")?,
+        region: setting("AWS_REGION").unwrap_or_else(|_| "us-east-1".to_owned()),
+    };
+    Ok(Arc::new(S3Target::new(&setting("AWS_ENDPOINT_URL")?, credentials)?))
 }
 
 /// Reads shell assignments: `NAME=value` or `export NAME=value`, with or without quotes. A missing file counts as

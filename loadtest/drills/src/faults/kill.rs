@@ -5,7 +5,7 @@
 
 use bulkhead_loadtest::{clock, fleet::ProcessInfo, machine};
 use rustix::process::{Pid, Signal, kill_process};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// The reason why a process could not be signalled or did not exit.
 #[derive(Debug, thiserror::Error)]
@@ -29,6 +29,17 @@ pub struct VictimProcess {
     start_time_ticks: u64,
 }
 
+/// A process that is paused, with its connections open, until this value is dropped.
+pub struct PausedProcess(VictimProcess);
+
+impl Drop for PausedProcess {
+    fn drop(&mut self) {
+        if let Err(error) = self.0.send_signal(Signal::CONT) {
+            eprintln!("{} could not be resumed: {error}", self.0.name);
+        }
+    }
+}
+
 impl VictimProcess {
     /// Checks that the listed process is still running with the listed command line, and records its start time.
     ///
@@ -47,38 +58,26 @@ impl VictimProcess {
         Ok(Self { name: listed_process.name.clone(), pid, start_time_ticks })
     }
 
-    /// Sends SIGKILL. Returns the time at which it was sent.
+    /// Sends SIGKILL.
     ///
     /// # Errors
     /// Fails if the process has exited, or the kernel rejects the signal.
-    pub fn kill(&self) -> Result<Instant, SignalError> {
+    pub fn kill(&self) -> Result<(), SignalError> {
         self.send_signal(Signal::KILL)
     }
 
-    /// Pauses the process (SIGSTOP), with its connections open, until [`Self::resume`].
-    ///
-    /// # Errors
-    /// Fails in the same cases as [`Self::kill`].
-    pub fn pause(&self) -> Result<Instant, SignalError> {
-        self.send_signal(Signal::STOP)
+    /// Sends SIGSTOP. Fails in the same cases as [`Self::kill`].
+    pub fn pause(&self) -> Result<PausedProcess, SignalError> {
+        self.send_signal(Signal::STOP).map(|()| PausedProcess(self.clone()))
     }
 
-    /// Resumes a paused process.
-    ///
-    /// # Errors
-    /// Fails in the same cases as [`Self::kill`].
-    pub fn resume(&self) -> Result<Instant, SignalError> {
-        self.send_signal(Signal::CONT)
-    }
-
-    fn send_signal(&self, signal: Signal) -> Result<Instant, SignalError> {
+    fn send_signal(&self, signal: Signal) -> Result<(), SignalError> {
         if !self.is_alive() {
             return Err(SignalError::PidReused { name: self.name.clone(), pid: self.pid });
         }
         let raw_pid = i32::try_from(self.pid).ok().and_then(Pid::from_raw);
         let pid = raw_pid.ok_or_else(|| SignalError::NotRunning(self.name.clone()))?;
-        kill_process(pid, signal).map_err(|source| SignalError::Kill { pid: self.pid, source })?;
-        Ok(clock::now())
+        kill_process(pid, signal).map_err(|source| SignalError::Kill { pid: self.pid, source })
     }
 
     /// Waits until the process has exited.

@@ -6,11 +6,14 @@ use super::{
     power::PowerCutVolumes,
 };
 use crate::limits::{
-    FAST_CENSUS_SECONDS, FAST_GC_GRACE_SECONDS, FAST_SCRUB_SECONDS, HIGH_CAPACITY_GETS_PER_SECOND,
-    SMALL_CHECKPOINT_LOG_BYTES, SMALL_CLUSTER_FREE_BYTES_MIN, SMALL_EXTENT_BYTES,
+    FAST_CENSUS_SECONDS, FAST_GC_GRACE_SECONDS, FAST_SCRUB_SECONDS, FAULT_INJECTION_ALLOWED_DURATION,
+    HIGH_CAPACITY_GETS_PER_SECOND, SMALL_CHECKPOINT_LOG_BYTES, SMALL_CLUSTER_FREE_BYTES_MIN, SMALL_EXTENT_BYTES,
 };
+use crate::powercut::PowerCutLosses;
+use anyhow::Context as _;
 use bulkhead_loadtest::{
-    fleet::{ProcessRole, TemporaryFleet},
+    certify::CellUnderTest,
+    fleet::{ProcessRole, TemporaryFleet, binaries_dir},
     limits::TEMPORARY_FLEET_FREE_BYTES_MIN,
 };
 use bulkhead_model::Blueprint;
@@ -57,6 +60,16 @@ pub struct CapacityLimits {
 }
 
 impl ClusterOptions {
+    /// The default options, with small logs and extents.
+    pub fn small() -> Self {
+        Self { small_logs_and_extents: true, ..Self::default() }
+    }
+
+    /// Like [`Self::small`], with fast background jobs.
+    pub fn small_and_fast() -> Self {
+        Self { fast_background_jobs: true, ..Self::small() }
+    }
+
     /// Applies the options to a blueprint.
     fn apply_to(&self, mut blueprint: Blueprint) -> Blueprint {
         if self.small_logs_and_extents {
@@ -121,11 +134,18 @@ impl PrivateCluster {
         Self::start_with_modified_blueprint(binaries_dir, options, |_| ()).await
     }
 
-    /// Like [`Self::start`], with further changes to the blueprint.
-    ///
-    /// # Errors
-    /// See [`Self::start`].
-    pub async fn start_with_modified_blueprint(
+    /// Starts a cluster with further changes to the blueprint. Also returns its first cell, with fault injection allowed.
+    pub async fn start_with_tested_cell(
+        options: ClusterOptions,
+        modify_blueprint: impl FnOnce(&mut Blueprint),
+    ) -> anyhow::Result<(Self, CellUnderTest)> {
+        let cluster = Self::start_with_modified_blueprint(&binaries_dir()?, options, modify_blueprint).await?;
+        let tested_cell = CellUnderTest::connect_local(cluster.fleet.cluster(), &"c1".parse()?).await?;
+        tested_cell.allow_faults(FAULT_INJECTION_ALLOWED_DURATION).await?;
+        Ok((cluster, tested_cell))
+    }
+
+    async fn start_with_modified_blueprint(
         binaries_dir: &Path,
         options: ClusterOptions,
         modify_blueprint: impl FnOnce(&mut Blueprint),
@@ -159,10 +179,10 @@ impl PrivateCluster {
         Ok(cluster)
     }
 
-    /// Returns the volumes whose power can be cut, or `None` if the cluster was started without
-    /// [`ClusterOptions::power_cut_seed`].
-    pub fn power_cut_volumes(&mut self) -> Option<&mut PowerCutVolumes> {
-        self.power_cut_volumes.as_mut()
+    /// Kills processes and cuts the power of their volumes. Requires [`ClusterOptions::power_cut_seed`].
+    pub async fn cut_power(&mut self, process_names: &[&str]) -> anyhow::Result<PowerCutLosses> {
+        self.fleet.cluster().kill(process_names).await?;
+        self.power_cut_volumes.as_mut().context("there is no power to cut")?.cut_power(process_names).await
     }
 
     /// Copies the cluster's data directory, so that a failure can be diagnosed. Returns the directory of the copy.

@@ -7,15 +7,15 @@ use crate::{
     service_under_test::ServiceOptions,
 };
 use bulkhead_loadtest::{
-    client::{MultipartUpload, Part, PayloadSigning, S3Target, Session, WriteCondition},
+    client::WriteCondition,
     clock,
-    closed_loop::join_tasks,
+    closed_loop::{join_tasks, spawn_for_each},
+    load::LoadAccount,
     report::{format_size, parse_size},
     workload::ObjectContent,
 };
 use clap::Args;
-use std::{sync::Arc, time::Duration};
-use tokio::task::JoinSet;
+use std::time::Duration;
 
 /// The request timeout. It is long, because the upload of a part may wait for the disk.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(120);
@@ -41,22 +41,21 @@ pub struct BigObjectOptions {
 /// Fails if an operation fails, a byte is wrong, or a router or node used more than 300 MiB of memory.
 pub async fn run(options: &BigObjectOptions) -> anyhow::Result<()> {
     let service = options.service.connect_or_start().await?;
-    let target = service.target.clone();
-    let bucket = format!("bigobject-{}", clock::unix_millis());
+    let account = LoadAccount::with_new_bucket(&service.target, "bigobject").await?;
+    let bucket = &account.bucket;
     let key = "one/large object";
     let content = ObjectContent::new(key, 1, options.size);
-    let mut session = Session::new(target.clone(), PayloadSigning::Unsigned).with_timeout(REQUEST_TIMEOUT);
-    super::create_first_bucket(&target, &bucket).await?;
+    let mut session = account.session().with_timeout(REQUEST_TIMEOUT);
 
     // This fails if no server runs on this machine. The error is returned only after the transfers, so that their rates
     // are still printed.
     let memory_monitor = PeakMemoryMonitor::start(&service.cluster).await;
 
     let started_at = clock::now();
-    upload_object(options, &target, &bucket, key, content).await?;
+    upload_object(options, &account, key, content).await?;
     print_rate("uploaded", options.size, clock::now() - started_at);
     let started_at = clock::now();
-    let download = session.get(&bucket, key).await.require_ok("reading the object")?;
+    let download = session.get(bucket, key).await.require_ok("reading the object")?;
     anyhow::ensure!(download.length == options.size, "the object has {} bytes", download.length);
     download.verify(content, 0).await.require_ok("reading the object")??;
     print_rate("downloaded and verified", options.size, clock::now() - started_at);
@@ -67,29 +66,33 @@ pub async fn run(options: &BigObjectOptions) -> anyhow::Result<()> {
     }
 
     if !options.keep {
-        session.delete(&bucket, key).await.require_ok("deleting the object")?;
-        session.delete_bucket(&bucket).await.require_ok("deleting the bucket")?;
+        session.delete(bucket, key).await.require_ok("deleting the object")?;
+        session.delete_bucket(bucket).await.require_ok("deleting the bucket")?;
     }
     peak_memory::check_limit(&peak_memory_bytes, LARGE_OBJECT_RESIDENT_BYTES_MAX)
 }
 
 async fn upload_object(
     options: &BigObjectOptions,
-    target: &Arc<S3Target>,
-    bucket: &str,
+    account: &LoadAccount,
     key: &str,
     content: ObjectContent,
 ) -> anyhow::Result<()> {
-    let mut session = Session::new(target.clone(), PayloadSigning::Unsigned).with_timeout(REQUEST_TIMEOUT);
-    let upload = session.create_upload(bucket, key, 1).await.require_ok("starting the upload")?;
-    let part_count = content.len().div_ceil(PART_BYTES);
-    let mut tasks = JoinSet::new();
-    for worker in 0..options.parallel.max(1) {
-        let part_indexes = (worker..part_count).step_by(options.parallel.max(1) as usize).collect::<Vec<_>>();
-        tasks.spawn(upload_parts(target.clone(), upload.clone(), content, part_indexes));
-    }
+    let mut session = account.session().with_timeout(REQUEST_TIMEOUT);
+    let upload = session.create_upload(&account.bucket, key, 1).await.require_ok("starting the upload")?;
+    let new_uploader = |_| (account.session().with_timeout(REQUEST_TIMEOUT), upload.clone(), Vec::new());
+    let uploaders = (0..options.parallel.max(1)).map(new_uploader).collect();
+    let part_indexes = 0..content.len().div_ceil(PART_BYTES);
+    let tasks = spawn_for_each(uploaders, part_indexes, move |(session, upload, parts), index| {
+        Box::pin(async move {
+            let range = index * PART_BYTES..((index + 1) * PART_BYTES).min(content.len());
+            let part = session.upload_part(upload, u32::try_from(index + 1)?, content, range).await;
+            parts.push(part.require_ok("uploading a part")?);
+            Ok(())
+        })
+    });
 
-    let mut parts = join_tasks(tasks).await?.concat();
+    let mut parts: Vec<_> = join_tasks(tasks).await?.into_iter().flat_map(|(_, _, parts)| parts).collect();
     parts.sort_unstable_by_key(|part| part.number);
     session
         .complete_upload(&upload, &parts, &WriteCondition::Unconditional)
@@ -97,22 +100,6 @@ async fn upload_object(
         .require_ok("completing the upload")?;
     println!("{} parts of {}", parts.len(), format_size(PART_BYTES));
     Ok(())
-}
-
-async fn upload_parts(
-    target: Arc<S3Target>,
-    upload: MultipartUpload,
-    content: ObjectContent,
-    part_indexes: Vec<u64>,
-) -> anyhow::Result<Vec<Part>> {
-    let mut session = Session::new(target, PayloadSigning::Unsigned).with_timeout(REQUEST_TIMEOUT);
-    let mut parts = Vec::with_capacity(part_indexes.len());
-    for part_index in part_indexes {
-        let range = part_index * PART_BYTES..((part_index + 1) * PART_BYTES).min(content.len());
-        let part = session.upload_part(&upload, u32::try_from(part_index + 1)?, content, range).await;
-        parts.push(part.require_ok("uploading a part")?);
-    }
-    Ok(parts)
 }
 
 fn print_rate(action: &str, bytes: u64, elapsed: Duration) {

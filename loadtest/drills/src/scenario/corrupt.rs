@@ -6,28 +6,28 @@
 //! response. That node is replaced at the end.
 
 use super::{
-    fixture::{RequiredScans, ScenarioFixture, node_reports},
-    objects::{self, BucketLocation, ObjectSet},
+    objects::{self, ObjectSet},
+    redundancy::{RequiredScans, node_reports},
+    runner::{Fixture, Scenario},
 };
 use crate::{
-    faults::{ClusterOptions, flip_bits},
+    faults::{ClusterOptions, flip_bits, outage},
     limits::{DAMAGED_NODE_WATCH_DURATION, FULL_REDUNDANCY_TIMEOUT, OBJECT_CLIENT_COUNT},
     service_under_test::ServiceOptions,
 };
 use anyhow::Context;
 use bulkhead_api::CellStorage;
 use bulkhead_loadtest::{
-    client::{Outcome, PayloadSigning, Session},
+    client::Outcome,
     clock,
     fleet::ProcessInfo,
-    limits::{POLL_INTERVAL, RESTART_TIMEOUT},
+    limits::POLL_INTERVAL,
+    load::{BucketClient, Request},
     report::parse_size,
-    workload::ObjectContent,
 };
 use bulkhead_model::{NodeId, api::cell::NodeStorage};
 use clap::Args;
-use rand::seq::SliceRandom as _;
-use std::{collections::BTreeMap, path::Path, sync::Arc};
+use std::{collections::BTreeMap, path::Path};
 
 const OBJECT_SIZE_RANGE: std::ops::RangeInclusive<u64> = 1..=16 << 20;
 
@@ -68,36 +68,23 @@ struct DetectedDamage {
     repaired_copy_count: u64,
 }
 
-/// The two nodes that one part of the test affects.
-struct AffectedNodes {
-    /// The node that is stopped before the corruption, and restarted after all objects have been read.
-    stopped_node: ProcessInfo,
-    /// The node whose bits are flipped.
-    victim: ProcessInfo,
-}
-
 /// Runs all parts of the test.
 ///
 /// # Errors
 /// Fails if an object is lost or damaged, or the damage is not detected or not repaired.
 pub async fn run(options: &CorruptOptions) -> anyhow::Result<()> {
-    let cluster_options =
-        ClusterOptions { small_logs_and_extents: true, fast_background_jobs: true, ..ClusterOptions::default() };
     let data_bytes = if options.short { 24 << 20 } else { options.size };
-    let mut fixture =
-        ScenarioFixture::start(&options.service, cluster_options, "corrupt", options.seed, data_bytes * 12).await?;
-    fixture.run_with_diagnostics(async |fixture| run_parts(fixture, options, data_bytes).await).await?;
+    let scenario =
+        Scenario::new("corrupt", ClusterOptions::small_and_fast(), options.seed).requiring_bytes(data_bytes * 12);
+    scenario.run(&options.service, async |fixture| run_parts(fixture, options, data_bytes).await).await?;
     println!("corrupt passed: {} bits in each part, seed {}", options.bits, options.seed);
     Ok(())
 }
 
-async fn run_parts(fixture: &mut ScenarioFixture, options: &CorruptOptions, data_bytes: u64) -> anyhow::Result<()> {
+async fn run_parts(fixture: &mut Fixture, options: &CorruptOptions, data_bytes: u64) -> anyhow::Result<()> {
     let lengths = objects::random_lengths(OBJECT_SIZE_RANGE, data_bytes, &mut fixture.rng);
-    let mut objects = ObjectSet::default();
-    let target = fixture.target.clone();
-    let bucket = fixture.bucket.clone();
-    let write_stats = objects.write(BucketLocation { target: &target, bucket: &bucket }, "object", &lengths).await?;
-    println!("written: {write_stats}");
+    let mut objects = ObjectSet::new(&fixture.account);
+    println!("written: {}", objects.write("object", &lengths).await?);
     corrupt_extents(fixture, options, &objects, VictimState::Running).await.context("extents of a running node")?;
     if options.short {
         return Ok(());
@@ -107,25 +94,17 @@ async fn run_parts(fixture: &mut ScenarioFixture, options: &CorruptOptions, data
     corrupt_index(fixture, options, &objects).await.context("the index of a node")
 }
 
-/// Chooses two nodes of the cell at random.
-async fn choose_nodes(fixture: &mut ScenarioFixture) -> anyhow::Result<AffectedNodes> {
-    let mut nodes = fixture.nodes().await?;
-    nodes.shuffle(&mut fixture.rng);
-    let mut take_node = || nodes.pop().context("the cell has too few nodes");
-    Ok(AffectedNodes { stopped_node: take_node()?, victim: take_node()? })
-}
-
 async fn corrupt_extents(
-    fixture: &mut ScenarioFixture,
+    fixture: &mut Fixture,
     options: &CorruptOptions,
     objects: &ObjectSet,
     victim_state: VictimState,
 ) -> anyhow::Result<()> {
     // All three copies must exist, because one becomes unavailable and another is damaged.
-    let required_scans = RequiredScans { scrub: false, ..RequiredScans::census_and_scrub_from_now() };
-    fixture.wait_for_full_redundancy(required_scans, |_| {}).await.context("before the damage")?;
+    fixture.wait_for_full_redundancy().await.context("before the damage")?;
 
-    let AffectedNodes { stopped_node, victim } = choose_nodes(fixture).await?;
+    let nodes = fixture.shuffled_nodes().await?;
+    let [stopped_node, victim, ..] = nodes.as_slice() else { anyhow::bail!("the cell has too few nodes") };
     let node_id = victim.node.context("the victim has no number")?;
     fixture.cluster.stop(&stopped_node.name).await?;
     if victim_state == VictimState::Stopped {
@@ -136,28 +115,25 @@ async fn corrupt_extents(
     let is_extent = |path: &Path| path.extension().is_some_and(|extension| extension == "extent");
     let flip_summary = flip_bits(&chunks_dir, is_extent, options.bits, &mut fixture.rng)?;
     let required_scans =
-        RequiredScans { scrub: !options.short, census: !options.short, ..RequiredScans::census_and_scrub_from_now() };
+        RequiredScans { scrub: !options.short, census: !options.short, ..RequiredScans::census_from_now() };
     if victim_state == VictimState::Stopped {
-        start_node(fixture, &victim, &[&stopped_node.name]).await?;
+        outage::restart_in_degraded_fleet(&fixture.cluster, &[&victim.name], |name| name != stopped_node.name).await?;
     }
 
     let mut detected_damage = DetectedDamage::default();
-    let router_reads =
-        objects.read_and_verify(fixture.bucket_location()).await.context("one node down, another damaged")?;
+    let router_reads = objects.verify().await.context("one node down, another damaged")?;
     // The victim reads its own copies first, and therefore encounters the damage.
-    let direct_target = Arc::new(fixture.target.with_address(victim.address("s3")?).with_tls(victim.tls_client()?));
-    let victim_reads = objects
-        .read_and_verify(BucketLocation { target: &direct_target, bucket: &fixture.bucket })
-        .await
-        .context("at the damaged node")?;
+    let objects_at_victim = ObjectSet { account: fixture.account.at_node(victim)?, ..objects.clone() };
+    let victim_reads = objects_at_victim.verify().await.context("at the damaged node")?;
 
-    detected_damage.update(&fixture.cluster.cell_details(&fixture.cell).await?.storage, node_id);
+    detected_damage.update(&fixture.storage().await?, node_id);
     fixture.cluster.start(&stopped_node.name).await?;
-    let (repaired_storage, elapsed) =
-        fixture.wait_for_full_redundancy(required_scans, |storage| detected_damage.update(storage, node_id)).await?;
-    detected_damage.update(&repaired_storage, node_id);
+    let started_at = clock::now();
+    let repaired_storage =
+        fixture.watch_repair(required_scans, |storage| detected_damage.update(storage, node_id)).await?;
+    let elapsed = clock::now() - started_at;
 
-    let final_reads = objects.read_and_verify(fixture.bucket_location()).await.context("after the repair")?;
+    let final_reads = objects.verify().await.context("after the repair")?;
     println!(
         "{}: {} bits of {} files ({} MiB) flipped, {} stopped\n  read meanwhile through the router: {router_reads}\n  \
          read meanwhile at the damaged node: {victim_reads}\n  whole {:.0} s after the stopped node was started: \
@@ -174,31 +150,9 @@ async fn corrupt_extents(
     detected_damage.check_detected_and_repaired(victim_state)
 }
 
-/// Starts a node and waits until all nodes except `ignored_nodes` are ready.
-async fn start_node(fixture: &ScenarioFixture, node: &ProcessInfo, ignored_nodes: &[&str]) -> anyhow::Result<()> {
-    fixture.cluster.start(&node.name).await?;
-    let mut unready = Vec::new();
-    let wait_until_ready =
-        clock::wait_until(RESTART_TIMEOUT, async || match fixture.cluster.wait_and_list_unready(POLL_INTERVAL).await {
-            Ok(names) => {
-                unready = names;
-                unready.iter().all(|name| ignored_nodes.contains(&name.as_str()))
-            }
-            Err(_) => false,
-        });
-
-    anyhow::ensure!(wait_until_ready.await, "not ready {RESTART_TIMEOUT:?} after the start: {}", unready.join(", "));
-    Ok(())
-}
-
-async fn corrupt_index(
-    fixture: &mut ScenarioFixture,
-    options: &CorruptOptions,
-    objects: &ObjectSet,
-) -> anyhow::Result<()> {
-    let required_scans = RequiredScans { scrub: false, ..RequiredScans::census_and_scrub_from_now() };
-    fixture.wait_for_full_redundancy(required_scans, |_| {}).await.context("before the damage")?;
-    let victim = choose_nodes(fixture).await?.victim;
+async fn corrupt_index(fixture: &mut Fixture, options: &CorruptOptions, objects: &ObjectSet) -> anyhow::Result<()> {
+    fixture.wait_for_full_redundancy().await.context("before the damage")?;
+    let victim = fixture.shuffled_nodes().await?.remove(0);
     let node_id = victim.node.context("the victim has no number")?;
     fixture.cluster.stop(&victim.name).await?;
 
@@ -215,16 +169,14 @@ async fn corrupt_index(
         flip_summary.total_bytes >> 10
     );
 
-    let interim_reads = objects.read_and_verify(fixture.bucket_location()).await.context("with a damaged index")?;
+    let interim_reads = objects.verify().await.context("with a damaged index")?;
     let started_at = clock::now();
     fixture.cluster.replace_node(&fixture.cell, node_id, FULL_REDUNDANCY_TIMEOUT).await?;
 
     let elapsed = clock::now() - started_at;
-    fixture
-        .wait_for_full_redundancy(RequiredScans { scrub: false, ..RequiredScans::census_and_scrub_from_now() }, |_| {})
-        .await?;
+    fixture.wait_for_full_redundancy().await?;
 
-    let final_reads = objects.read_and_verify(fixture.bucket_location()).await.context("after the replacement")?;
+    let final_reads = objects.verify().await.context("after the replacement")?;
     println!(
         "  read meanwhile through the router: {interim_reads}\n  replaced by one command in {:.0} s; read again: \
          {final_reads}",
@@ -259,19 +211,18 @@ impl std::fmt::Display for NodeObservations {
 
 /// Reads every object directly from a node, repeatedly, whatever state the node is in.
 async fn observe_damaged_node(
-    fixture: &ScenarioFixture,
+    fixture: &Fixture,
     node: &ProcessInfo,
     objects: &ObjectSet,
 ) -> anyhow::Result<NodeObservations> {
-    let direct_target = Arc::new(fixture.target.with_address(node.address("s3")?).with_tls(node.tls_client()?));
     let mut observations = NodeObservations::default();
     let deadline = clock::now() + DAMAGED_NODE_WATCH_DURATION;
-    let mut session = Session::new(direct_target, PayloadSigning::Unsigned);
+    let mut client = fixture.account.at_node(node)?.client();
     let mut object_cycle = objects.length_by_key.iter().cycle();
 
     while clock::now() < deadline {
         for (key, length) in object_cycle.by_ref().take(OBJECT_CLIENT_COUNT) {
-            observations.read_object(&mut session, &fixture.bucket, key, *length).await?;
+            observations.read_object(&mut client, key, *length).await?;
         }
         let processes = fixture.nodes().await?;
         observations.liveness_checks += 1;
@@ -285,9 +236,8 @@ async fn observe_damaged_node(
 
 impl NodeObservations {
     /// Reads one object. The node may fail the request, but must not return a wrong response.
-    async fn read_object(&mut self, session: &mut Session, bucket: &str, key: &str, length: u64) -> anyhow::Result<()> {
-        let read = session.get_verified(bucket, key, ObjectContent::new(key, 1, length)).await;
-        let reason = match read {
+    async fn read_object(&mut self, client: &mut BucketClient, key: &str, bytes: u64) -> anyhow::Result<()> {
+        let reason = match client.send(&Request::Get { key: key.to_owned(), bytes }).await {
             Outcome::Ok(Ok(_)) => {
                 self.correct_reads += 1;
                 return Ok(());

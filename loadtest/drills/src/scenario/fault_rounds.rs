@@ -1,26 +1,24 @@
 //! Runs rounds of faults under load, for the `crash`, `partition` and `powercut` tests. In each round, clients send
 //! requests, a fault is injected and removed, and every key is verified.
 
-use super::traffic::{
-    TrafficClients, TrafficProfile,
-    verify::{self, VerifyStats},
+use super::{
+    runner::{Fixture, Scenario, run_round},
+    traffic::{TrafficClients, TrafficProfile, TrafficTotals},
 };
 use crate::{
-    faults::ClusterOptions,
+    faults::{ClusterOptions, outage},
     limits::{DOWNTIME_MAX, FAULT_DELAY_MAX, ROUNDS_PER_CLUSTER},
-    oracle::OperationCounts,
-    service_under_test::{ServiceOptions, ServiceUnderTest},
+    service_under_test::ServiceOptions,
 };
+use anyhow::Context as _;
 use bulkhead_loadtest::{
-    client::S3Target,
     clock,
-    fleet::{LocalCluster, ProcessInfo, ProcessRole},
-    limits::{AVAILABILITY_TIMEOUT, RESTART_TIMEOUT},
+    fleet::{ProcessInfo, ProcessRole},
+    limits::RESTART_TIMEOUT,
 };
-use bulkhead_model::CellId;
 use clap::Args;
-use rand::{RngExt as _, SeedableRng as _, rngs::StdRng, seq::SliceRandom as _};
-use std::{fmt, ops::RangeInclusive, sync::Arc, time::Duration};
+use rand::{RngExt as _, seq::SliceRandom as _};
+use std::{ops::RangeInclusive, time::Duration};
 
 #[derive(Debug, Args)]
 pub struct RoundOptions {
@@ -37,106 +35,34 @@ pub struct RoundOptions {
     pub seed: u64,
 }
 
-/// The processes that fail together.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum FailureScope {
-    OneNode,
-    TwoNodes,
-    AllNodes,
-    /// The nodes of all cells, the router and the control plane.
-    Everything,
-}
-
-/// A test cluster with its running clients, on which rounds of faults are run.
-pub struct FaultRoundFixture {
-    service: ServiceUnderTest,
-    pub cluster: LocalCluster,
-    pub cell: CellId,
-    pub traffic: TrafficClients,
-    pub rng: StdRng,
-    target: Arc<S3Target>,
-    bucket: String,
-    total_verify_stats: VerifyStats,
-}
-
-/// Totals over all clusters of a run.
-#[derive(Debug, Default)]
-pub struct RunTotals {
-    operation_counts: OperationCounts,
-    verify_stats: VerifyStats,
-}
-
-/// The results of a round after the killed processes were restarted.
-#[derive(Debug, Clone, Copy)]
-pub struct RestartStats {
-    pub duration: Duration,
-    pub verify_stats: VerifyStats,
-}
-
-impl fmt::Display for RestartStats {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let VerifyStats { objects, bytes, absent_keys } = self.verify_stats;
-        let seconds = self.duration.as_secs_f64();
-        let mib = bytes >> 20;
-        write!(
-            f,
-            "writes back after {seconds:.1} s; {objects} objects ({mib} MiB) equal, {absent_keys} keys correctly absent"
-        )
-    }
-}
-
-impl std::ops::AddAssign for RunTotals {
-    fn add_assign(&mut self, other: Self) {
-        self.operation_counts += other.operation_counts;
-        self.verify_stats += other.verify_stats;
-    }
-}
-
-impl fmt::Display for RunTotals {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let OperationCounts {
-            puts_acknowledged,
-            deletes_acknowledged,
-            writes_with_unknown_outcome: writes_unknown,
-            writes_rejected,
-            ..
-        } = self.operation_counts;
-        let OperationCounts { reads_checked, listings_checked, .. } = self.operation_counts;
-        let VerifyStats { objects, bytes, absent_keys } = self.verify_stats;
-
-        writeln!(
-            f,
-            "  acknowledged: {puts_acknowledged} puts, {deletes_acknowledged} deletes; unknown: {writes_unknown}; \
-             refused or never sent: {writes_rejected}"
-        )?;
-
-        writeln!(f, "  checked under load: {reads_checked} reads, {listings_checked} listings; none stale, none lost")?;
-        let mib = bytes >> 20;
-        write!(
-            f,
-            "  verified at rest: {objects} objects ({mib} MiB) equal byte for byte, {absent_keys} keys correctly absent"
-        )
-    }
-}
-
 impl RoundOptions {
-    /// Calls `run_round` for each round number. `cluster_options` configures each cluster from its seed.
-    ///
-    /// # Errors
-    /// Fails if a cluster does not start or a round fails. The files of a failed round are kept.
+    /// Injects `fault` at a random time in each round. `cluster_options` configures each cluster from its seed.
     pub async fn run_rounds(
         &self,
-        name: &str,
+        name: &'static str,
         cluster_options: impl Fn(u64) -> ClusterOptions,
-        mut run_round: impl AsyncFnMut(&mut FaultRoundFixture, u32) -> anyhow::Result<()>,
+        mut fault: impl AsyncFnMut(&mut Fixture, &TrafficClients, u32) -> anyhow::Result<String>,
     ) -> anyhow::Result<()> {
-        let mut totals = RunTotals::default();
-        for (round_numbers, seed) in self.rounds_and_seed_per_cluster() {
-            let mut fixture = FaultRoundFixture::start(self, seed, cluster_options(seed), name).await?;
-            for number in round_numbers {
-                run_round(&mut fixture, number).await.inspect_err(|_| fixture.report_failure())?;
-            }
-            totals += fixture.stop().await?;
+        let mut totals = TrafficTotals::default();
+        for (rounds, seed) in self.rounds_and_seed_per_cluster() {
+            let drill = async |fixture: &mut Fixture| {
+                let traffic = TrafficClients::start(&fixture.account, self.clients, seed, TrafficProfile::MostlySmall);
+                for round in rounds {
+                    let delayed_fault = async {
+                        let delay = fixture.rng.random_range(Duration::ZERO..FAULT_DELAY_MAX);
+                        tokio::time::sleep(delay).await;
+                        Ok(format!("after {} ms, {}", delay.as_millis(), fault(fixture, &traffic, round).await?))
+                    };
+                    run_round(round, &traffic, delayed_fault).await?;
+                    fixture
+                        .cluster
+                        .wait_until_ready(RESTART_TIMEOUT, &format!("not ready after round {round}"))
+                        .await?;
+                }
+                traffic.stop().await
+            };
+            totals +=
+                Scenario::new(name, cluster_options(seed), seed).keeping_files().run(&self.service, drill).await?;
         }
 
         println!("{name} passed: {} rounds, seed {}\n{totals}", self.rounds, self.seed);
@@ -156,125 +82,38 @@ impl RoundOptions {
     }
 }
 
-impl FailureScope {
-    /// Chooses a scope at random. The most likely is a single node, which must then recover its missing data from the
-    /// others.
-    pub fn random(rng: &mut StdRng) -> Self {
-        match rng.random_range(0..100) {
-            0..35 => Self::OneNode,
-            35..60 => Self::TwoNodes,
-            60..85 => Self::AllNodes,
-            _ => Self::Everything,
+impl Fixture {
+    /// Returns the cell's nodes in random order.
+    pub async fn shuffled_nodes(&mut self) -> anyhow::Result<Vec<ProcessInfo>> {
+        let mut nodes = self.nodes().await?;
+        anyhow::ensure!(!nodes.is_empty(), "cell {} has no nodes", self.cell);
+        nodes.shuffle(&mut self.rng);
+        Ok(nodes)
+    }
+
+    /// Chooses the processes that fail together: one node, two nodes, the whole cell, or all processes that store data.
+    /// The most likely is a single node, which must then recover its missing data from the others.
+    pub async fn random_victims(&mut self) -> anyhow::Result<Vec<ProcessInfo>> {
+        let mut victims = self.shuffled_nodes().await?;
+        match self.rng.random_range(0..100) {
+            0..35 => victims.truncate(1),
+            35..60 => victims.truncate(2),
+            60..85 => {}
+            _ => {
+                victims = self.cluster.all_processes().await?;
+                victims.retain(|process| process.role != ProcessRole::Worker);
+                victims.shuffle(&mut self.rng);
+            }
         }
-    }
-}
-
-impl FaultRoundFixture {
-    /// Starts a private (temporary) cluster with its own account and clients.
-    ///
-    /// # Errors
-    /// Fails if the cluster does not start.
-    pub async fn start(
-        options: &RoundOptions,
-        seed: u64,
-        cluster_options: ClusterOptions,
-        name: &str,
-    ) -> anyhow::Result<Self> {
-        let service = options.service.start_private_cluster(cluster_options).await?;
-        let (target, cell) = service.new_account_target_and_cell(name).await?;
-        let bucket = super::create_unique_bucket(&target, name).await?;
-        println!("{name} in cell {cell}, bucket {bucket}, seed {seed}");
-
-        let traffic = TrafficClients::start(&target, &bucket, options.clients, seed, TrafficProfile::MostlySmall);
-        let rng = StdRng::seed_from_u64(seed);
-        let cluster = service.cluster.clone();
-        let total_verify_stats = VerifyStats::default();
-        Ok(Self { service, cluster, cell, traffic, rng, target, bucket, total_verify_stats })
+        Ok(victims)
     }
 
-    /// Returns the service under test.
-    pub fn service(&mut self) -> &mut ServiceUnderTest {
-        &mut self.service
-    }
-
-    /// Lets the clients run for a random time, and returns that time.
-    ///
-    /// # Errors
-    /// Fails if no write succeeds, or a client receives a wrong response.
-    pub async fn run_traffic_for_random_time(&mut self) -> anyhow::Result<Duration> {
-        self.traffic.wait_for_writes(AVAILABILITY_TIMEOUT).await?;
-        let delay = self.rng.random_range(Duration::ZERO..FAULT_DELAY_MAX);
-        tokio::time::sleep(delay).await;
-        Ok(delay)
-    }
-
-    /// Chooses the processes that fail, and returns their names.
-    ///
-    /// # Errors
-    /// Fails if the processes cannot be listed.
-    pub async fn choose_victims(&mut self, scope: FailureScope) -> anyhow::Result<Vec<String>> {
-        let mut processes = self.cluster.all_processes().await?;
-        let is_node =
-            |process: &ProcessInfo| process.role == ProcessRole::Cell && process.cell.as_ref() == Some(&self.cell);
-        processes.retain(|process| {
-            (scope == FailureScope::Everything && process.role != ProcessRole::Worker) || is_node(process)
-        });
-        processes.shuffle(&mut self.rng);
-
-        processes.truncate(match scope {
-            FailureScope::OneNode => 1,
-            FailureScope::TwoNodes => 2,
-            FailureScope::AllNodes | FailureScope::Everything => usize::MAX,
-        });
-
-        anyhow::ensure!(!processes.is_empty(), "cell {} has no nodes", self.cell);
-        Ok(processes.into_iter().map(|process| process.name).collect())
-    }
-
-    /// Restarts the killed processes after a random time, waits until writes are acknowledged, and verifies every key.
-    ///
-    /// # Errors
-    /// Fails if a process does not become ready, or an acknowledged write is missing.
-    pub async fn restart_and_verify(&mut self, killed_names: &[&str]) -> anyhow::Result<RestartStats> {
+    /// Restarts killed processes after a random time, and describes how long they took to become ready.
+    pub async fn restart_after_random_time(&mut self, names: &[&str]) -> anyhow::Result<String> {
         tokio::time::sleep(self.rng.random_range(Duration::ZERO..DOWNTIME_MAX)).await;
         let started_at = clock::now();
-        self.cluster.start_all(killed_names).await?;
-        self.cluster
-            .wait_until_ready(RESTART_TIMEOUT, &format!("not ready {RESTART_TIMEOUT:?} after the restart"))
-            .await?;
-        self.traffic.wait_for_writes(AVAILABILITY_TIMEOUT).await?;
-        let duration = clock::now() - started_at;
-        let verify_stats = self.verify().await?;
-        Ok(RestartStats { duration, verify_stats })
-    }
-
-    /// Verifies every key of every client.
-    ///
-    /// # Errors
-    /// See [`verify::verify_all_keys`].
-    pub async fn verify(&mut self) -> anyhow::Result<VerifyStats> {
-        let verify_stats = verify::verify_all_keys(&self.traffic, &self.target, &self.bucket).await?;
-        self.traffic.check_no_violations()?;
-        self.total_verify_stats += verify_stats;
-        Ok(verify_stats)
-    }
-
-    /// Stops the clients and the cluster.
-    ///
-    /// # Errors
-    /// See [`TrafficClients::stop`].
-    pub async fn stop(self) -> anyhow::Result<RunTotals> {
-        Ok(RunTotals { operation_counts: self.traffic.stop().await?, verify_stats: self.total_verify_stats })
-    }
-
-    /// Prints the logs and keeps the files of a failed run.
-    pub fn report_failure(&mut self) {
-        eprintln!("{}", self.service.log_tails());
-        match self.service.private_cluster().map(|private_cluster| private_cluster.preserve_files()) {
-            Some(Ok(copy)) => eprintln!("all files are kept in {}", copy.display()),
-            Some(Err(error)) => eprintln!("the files could not be kept: {error:#}"),
-            None => {}
-        }
+        outage::restart(&self.cluster, names).await.with_context(|| format!("restarting {}", names.join(", ")))?;
+        Ok(format!("ready after {:.1?}", clock::now() - started_at))
     }
 }
 

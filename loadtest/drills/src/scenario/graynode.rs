@@ -5,16 +5,15 @@
 //! A paused process keeps its connections open, so its failure can be detected only by timeouts. A process is slowed by
 //! pausing and resuming it repeatedly.
 
-use super::probe_clients::ProbeClients;
-use crate::{faults::VictimProcess, service_under_test::ServiceOptions};
-use anyhow::Context;
-use bulkhead_loadtest::{
-    clock,
-    fleet::{LocalCluster, ProcessRole},
-    limits::AVAILABILITY_TIMEOUT,
-    report::RequestLatencySummary,
+use super::{
+    probe_clients::ProbeClients,
+    runner::{Fixture, Scenario},
 };
-use bulkhead_model::CellId;
+use crate::{
+    faults::{ClusterOptions, VictimProcess, Victims},
+    service_under_test::ServiceOptions,
+};
+use bulkhead_loadtest::{clock, limits::AVAILABILITY_TIMEOUT, report::RequestLatencySummary};
 use clap::Args;
 use std::time::{Duration, Instant};
 
@@ -43,48 +42,42 @@ pub struct GrayNodeOptions {
     lenient: bool,
 }
 
-/// Resumes a paused process when dropped.
-struct ResumeGuard<'a>(&'a VictimProcess);
-
-impl Drop for ResumeGuard<'_> {
-    fn drop(&mut self) {
-        if let Err(error) = self.0.resume() {
-            eprintln!("{} could not be resumed: {error}", self.0.name);
-        }
-    }
-}
-
 /// Runs the test.
 ///
 /// # Errors
 /// Fails if a request fails, or latency does not recover in time.
 pub async fn run(options: &GrayNodeOptions) -> anyhow::Result<()> {
-    let service = options.service.connect_or_start().await?;
-    let (target, cell) = service.new_account_target_and_cell("graynode").await?;
-    let bucket = super::create_unique_bucket(&target, "graynode").await?;
-    let probe_clients = ProbeClients::start(&target, &bucket, options.clients, Duration::from_millis(20));
+    let scenario = Scenario::on_any_fleet("graynode", ClusterOptions::default(), 0);
+    scenario.run(&options.service, async |fixture| run_scenario(fixture, options).await).await
+}
+
+async fn run_scenario(fixture: &Fixture, options: &GrayNodeOptions) -> anyhow::Result<()> {
+    let probe_clients = ProbeClients::start(&fixture.account, options.clients, Duration::from_millis(20));
     let mut violations = Vec::new();
 
-    for is_leader in [false, true] {
+    for victim in [Victims::Follower, Victims::Leader] {
         anyhow::ensure!(
-            wait_until_steady(&probe_clients).await,
+            wait_until_steady(&probe_clients, options.clients).await,
             "the clients' requests did not become steady within {AVAILABILITY_TIMEOUT:?}"
         );
 
         let started_at = clock::now();
         let baseline = measure_phase(&probe_clients, "before", Duration::from_secs(6)).await;
-        let node = choose_node(&service.cluster, &cell, is_leader).await?;
-        println!("the {} is {}", if is_leader { "leader" } else { "follower" }, node.name);
+        let node = VictimProcess::identify(&victim.find(&fixture.cluster, &fixture.cell).await?[0])?;
+        println!("{} is {victim}", node.name);
 
-        let resume_guard = ResumeGuard(&node);
-        let paused_at = node.pause()?;
+        let paused_node = node.pause()?;
+        let paused_at = clock::now();
         measure_phase(&probe_clients, "paused", Duration::from_secs(options.pause_seconds)).await;
         violations.extend(recovery_time_violation(&probe_clients, paused_at, options.pause_seconds, &baseline));
-        drop(resume_guard);
+        drop(paused_node);
         measure_phase(&probe_clients, "back", Duration::from_secs(8)).await;
 
         let slowed_at = clock::now();
-        slow_down(options, &probe_clients, &node).await?;
+        tokio::select! {
+            _ = measure_phase(&probe_clients, "slowed", Duration::from_secs(options.slow_seconds)) => {}
+            Err(error) = pause_intermittently(&node, Duration::from_millis(options.slow_percent.min(99))) => return Err(error),
+        }
         violations.extend(recovery_time_violation(&probe_clients, slowed_at, options.slow_seconds, &baseline));
         measure_phase(&probe_clients, "well", Duration::from_secs(6)).await;
 
@@ -107,10 +100,10 @@ pub async fn run(options: &GrayNodeOptions) -> anyhow::Result<()> {
 
 /// Waits until the service is steady: in the last second, all clients kept their rate and no request failed or was
 /// slow. Returns `false` on timeout.
-async fn wait_until_steady(probe_clients: &ProbeClients) -> bool {
+async fn wait_until_steady(probe_clients: &ProbeClients, client_count: u64) -> bool {
     const WINDOW: Duration = Duration::from_secs(1);
     // Each client sends 50 requests per second, of which 10% may be late.
-    let min_requests = probe_clients.client_count() * 45;
+    let min_requests = client_count * 45;
     clock::wait_until(AVAILABILITY_TIMEOUT, async || {
         let now = clock::now();
         let Some(from) = now.checked_sub(WINDOW) else { return false };
@@ -118,13 +111,6 @@ async fn wait_until_steady(probe_clients: &ProbeClients) -> bool {
         stats.requests as u64 >= min_requests && stats.failed_count() == 0 && stats.max < WINDOW / 2
     })
     .await
-}
-
-async fn choose_node(cluster: &LocalCluster, cell: &CellId, is_leader: bool) -> anyhow::Result<VictimProcess> {
-    let leader = cluster.wait_for_leader(cell, AVAILABILITY_TIMEOUT).await?;
-    let processes = cluster.processes_with_role(ProcessRole::Cell, Some(cell)).await?;
-    let process = processes.into_iter().find(|process| process.alive && (process.name == leader.name) == is_leader);
-    Ok(VictimProcess::identify(&process.with_context(|| format!("cell {cell} has no such node"))?)?)
 }
 
 /// Waits for `duration` and prints the stats of each second. Returns the stats of the whole phase.
@@ -145,26 +131,12 @@ async fn measure_phase(probe_clients: &ProbeClients, name: &str, duration: Durat
     probe_clients.stats_between(started_at, interval_start)
 }
 
-/// Slows the node down for the configured time.
-async fn slow_down(
-    options: &GrayNodeOptions,
-    probe_clients: &ProbeClients,
-    node: &VictimProcess,
-) -> anyhow::Result<()> {
-    let _resume_guard = ResumeGuard(node);
-    let pause_duration = Duration::from_millis(options.slow_percent.min(99));
-    tokio::select! {
-        _ = measure_phase(probe_clients, "slowed", Duration::from_secs(options.slow_seconds)) => Ok(()),
-        Err(error) = pause_intermittently(node, pause_duration) => Err(error),
-    }
-}
-
 /// Pauses and resumes the node in a loop.
 async fn pause_intermittently(node: &VictimProcess, pause_duration: Duration) -> anyhow::Result<()> {
     loop {
-        node.pause()?;
+        let paused_node = node.pause()?;
         tokio::time::sleep(pause_duration).await;
-        node.resume()?;
+        drop(paused_node);
         tokio::time::sleep(Duration::from_millis(100).saturating_sub(pause_duration)).await;
     }
 }

@@ -4,30 +4,23 @@
 
 use crate::limits::{OBJECT_CLIENT_COUNT, OBJECT_OPERATION_TIMEOUT};
 use bulkhead_loadtest::{
-    client::{Outcome, PayloadSigning, PutRequest, S3Target, Session},
+    client::{Outcome, Rejection},
     clock,
     limits::POLL_INTERVAL,
-    workload::ObjectContent,
+    load::{BucketClient, LoadAccount, Request},
 };
 use futures::future::try_join_all;
 use rand::{RngExt as _, rngs::StdRng};
-use std::{
-    collections::BTreeMap,
-    fmt,
-    ops::{AddAssign, RangeInclusive},
-    sync::Arc,
-    time::Duration,
-};
+use std::{collections::BTreeMap, fmt, ops::RangeInclusive, time::Duration};
 
-/// The version number from which the content of every object is generated.
-const CONTENT_VERSION: u64 = 1;
-
-/// The set of objects that a test has written, with the length of each.
-#[derive(Debug, Clone, Default)]
+/// The set of objects that a test has written, with the length of each. An operation on the set fails if an object is
+/// wrong or missing, or a request does not succeed within [`OBJECT_OPERATION_TIMEOUT`].
+#[derive(Debug, Clone)]
 pub struct ObjectSet {
+    pub account: LoadAccount,
     pub length_by_key: BTreeMap<String, u64>,
-    /// The number of concurrent requests. The default is [`OBJECT_CLIENT_COUNT`].
-    pub client_count: Option<usize>,
+    /// The number of concurrent requests.
+    pub client_count: usize,
 }
 
 /// The totals of a batch of writes, reads or deletes.
@@ -38,29 +31,6 @@ pub struct BatchStats {
     /// The number of failed attempts. Each was retried until it succeeded.
     pub retries: u64,
     pub elapsed: Duration,
-}
-
-/// An endpoint, an account and a bucket in which objects are stored.
-#[derive(Debug, Clone, Copy)]
-pub struct BucketLocation<'a> {
-    pub target: &'a Arc<S3Target>,
-    pub bucket: &'a str,
-}
-
-#[derive(Debug, Clone, Copy)]
-enum Operation {
-    Write,
-    Read,
-    Delete,
-}
-
-impl AddAssign for BatchStats {
-    fn add_assign(&mut self, other: Self) {
-        self.objects += other.objects;
-        self.bytes += other.bytes;
-        self.retries += other.retries;
-        self.elapsed = self.elapsed.max(other.elapsed);
-    }
 }
 
 impl fmt::Display for BatchStats {
@@ -94,150 +64,96 @@ pub fn random_lengths(range: RangeInclusive<u64>, total_bytes: u64, rng: &mut St
 }
 
 impl ObjectSet {
+    pub fn new(account: &LoadAccount) -> Self {
+        Self { account: account.clone(), length_by_key: BTreeMap::new(), client_count: OBJECT_CLIENT_COUNT }
+    }
+
     /// Writes objects of these lengths, under keys that begin with `prefix`.
-    ///
-    /// # Errors
-    /// Fails if a write is not acknowledged within [`OBJECT_OPERATION_TIMEOUT`].
-    pub async fn write(
-        &mut self,
-        bucket_location: BucketLocation<'_>,
-        prefix: &str,
-        lengths: &[u64],
-    ) -> anyhow::Result<BatchStats> {
-        let keys_and_lengths: Vec<_> =
-            lengths.iter().enumerate().map(|(index, length)| (format!("{prefix}/{index:06}"), *length)).collect();
-        self.write_keys(bucket_location, keys_and_lengths).await
+    pub async fn write(&mut self, prefix: &str, lengths: &[u64]) -> anyhow::Result<BatchStats> {
+        let objects = lengths.iter().enumerate().map(|(index, length)| (format!("{prefix}/{index:06}"), *length));
+        self.write_keys(objects.collect()).await
     }
 
     /// Writes objects with these keys and lengths.
-    ///
-    /// # Errors
-    /// See [`ObjectSet::write`].
-    pub async fn write_keys(
-        &mut self,
-        bucket_location: BucketLocation<'_>,
-        keys_and_lengths: Vec<(String, u64)>,
-    ) -> anyhow::Result<BatchStats> {
-        let stats = self.run_batch(bucket_location, Operation::Write, &keys_and_lengths).await?;
-        self.length_by_key.extend(keys_and_lengths);
+    pub async fn write_keys(&mut self, objects: Vec<(String, u64)>) -> anyhow::Result<BatchStats> {
+        let stats = self.run_batch(&objects, |key, bytes| Request::Put { key, bytes }).await?;
+        self.length_by_key.extend(objects);
         Ok(stats)
     }
 
     /// Reads every object and compares it byte for byte.
-    ///
-    /// # Errors
-    /// Fails at the first object that has wrong bytes, is missing, or cannot be read within
-    /// [`OBJECT_OPERATION_TIMEOUT`].
-    pub async fn read_and_verify(&self, bucket_location: BucketLocation<'_>) -> anyhow::Result<BatchStats> {
-        let keys_and_lengths: Vec<_> = self.length_by_key.iter().map(|(key, length)| (key.clone(), *length)).collect();
-        self.run_batch(bucket_location, Operation::Read, &keys_and_lengths).await
+    pub async fn verify(&self) -> anyhow::Result<BatchStats> {
+        self.run_batch(&self.keys_and_lengths(), |key, bytes| Request::Get { key, bytes }).await
     }
 
-    /// Deletes objects.
-    ///
-    /// # Errors
-    /// Fails if a deletion is not acknowledged within [`OBJECT_OPERATION_TIMEOUT`].
-    pub async fn delete(
-        &mut self,
-        bucket_location: BucketLocation<'_>,
-        keys_and_lengths: &[(String, u64)],
-    ) -> anyhow::Result<BatchStats> {
-        let stats = self.run_batch(bucket_location, Operation::Delete, keys_and_lengths).await?;
-        for (key, _) in keys_and_lengths {
+    pub async fn delete(&mut self, objects: &[(String, u64)]) -> anyhow::Result<BatchStats> {
+        let stats = self.run_batch(objects, |key, _| Request::Delete { key }).await?;
+        for (key, _) in objects {
             self.length_by_key.remove(key);
         }
         Ok(stats)
     }
 
+    /// All objects, in the order of their keys.
+    pub fn keys_and_lengths(&self) -> Vec<(String, u64)> {
+        self.length_by_key.clone().into_iter().collect()
+    }
+
     /// A random selection of about `percent` of the objects.
     pub fn random_subset(&self, percent: u32, rng: &mut StdRng) -> Vec<(String, u64)> {
-        let selection = self.length_by_key.iter().filter(|_| rng.random_range(0..100) < percent);
-        selection.map(|(key, length)| (key.clone(), *length)).collect()
+        self.keys_and_lengths().into_iter().filter(|_| rng.random_range(0..100) < percent).collect()
     }
 
     async fn run_batch(
         &self,
-        bucket_location: BucketLocation<'_>,
-        operation: Operation,
-        keys_and_lengths: &[(String, u64)],
+        objects: &[(String, u64)],
+        request: fn(String, u64) -> Request,
     ) -> anyhow::Result<BatchStats> {
         let started_at = clock::now();
-        let client_count = self.client_count.unwrap_or(OBJECT_CLIENT_COUNT);
-        let clients = (0..client_count).map(|number| async move {
-            let mut session = Session::new(bucket_location.target.clone(), PayloadSigning::Unsigned);
-            let mut stats = BatchStats::default();
-            for (key, length) in keys_and_lengths.iter().skip(number).step_by(client_count) {
-                stats.retries +=
-                    run_with_retries(&mut session, bucket_location.bucket, operation, key, *length).await?;
-                stats.objects += 1;
-                stats.bytes += length;
+        let clients = (0..self.client_count).map(|number| async move {
+            let mut client = self.account.client();
+            for (key, length) in objects.iter().skip(number).step_by(self.client_count) {
+                send_with_retries(&mut client, &request(key.clone(), *length), |_| false).await?;
             }
-            anyhow::Ok(stats)
+            anyhow::Ok(client.request_number)
         });
 
-        let mut total = BatchStats::default();
-        for stats in try_join_all(clients).await? {
-            total += stats;
-        }
-
-        total.elapsed = clock::now() - started_at;
-        Ok(total)
+        let requests: u64 = try_join_all(clients).await?.into_iter().sum();
+        Ok(BatchStats {
+            objects: objects.len() as u64,
+            bytes: objects.iter().map(|(_, length)| length).sum(),
+            retries: requests - objects.len() as u64,
+            elapsed: clock::now() - started_at,
+        })
     }
 }
 
-/// Retries an operation until it succeeds. Returns the number of failed attempts.
-async fn run_with_retries(
-    session: &mut Session,
-    bucket: &str,
-    operation: Operation,
-    key: &str,
-    length: u64,
-) -> anyhow::Result<u64> {
+/// Retries a request until it succeeds (`true`), or gets a rejection for which `is_expected` returns true (`false`).
+pub async fn send_with_retries(
+    client: &mut BucketClient,
+    request: &Request,
+    mut is_expected: impl FnMut(&Rejection) -> bool,
+) -> anyhow::Result<bool> {
     let deadline = clock::now() + OBJECT_OPERATION_TIMEOUT;
-    let mut failed_attempts = 0;
     loop {
-        let reason = match run_once(session, bucket, operation, key, length).await {
-            Outcome::Ok(Ok(())) => return Ok(failed_attempts),
-            Outcome::Ok(Err(mismatch)) => anyhow::bail!("{key}: {mismatch}"),
+        let reason = match client.send(request).await {
+            Outcome::Ok(Ok(_)) => return Ok(true),
+            Outcome::Ok(Err(mismatch)) => anyhow::bail!("{request:?}: {mismatch}"),
+            Outcome::Rejected(rejection) if is_expected(&rejection) => return Ok(false),
             Outcome::Rejected(rejection) if rejection.had_no_effect() => {
-                anyhow::bail!("{key}: refused with {rejection}")
+                anyhow::bail!("{request:?}: refused with {rejection}")
             }
             Outcome::Rejected(rejection) => rejection.to_string(),
             Outcome::Unsent(reason) => reason,
             Outcome::Unknown(reason) => reason.to_string(),
         };
 
-        failed_attempts += 1;
         anyhow::ensure!(
             clock::now() < deadline,
-            "{key}: {operation:?} did not succeed in {OBJECT_OPERATION_TIMEOUT:?}: {reason}"
+            "{request:?} did not succeed in {OBJECT_OPERATION_TIMEOUT:?}: {reason}"
         );
         tokio::time::sleep(POLL_INTERVAL).await;
     }
-}
-
-async fn run_once(
-    session: &mut Session,
-    bucket: &str,
-    operation: Operation,
-    key: &str,
-    length: u64,
-) -> Outcome<Result<(), String>> {
-    let content = ObjectContent::new(key, CONTENT_VERSION, length);
-    match operation {
-        Operation::Write => put(session, bucket, key, length).await.map(Ok),
-        Operation::Delete => session.delete(bucket, key).await.map(Ok),
-        Operation::Read => {
-            let outcome = session.get_verified(bucket, key, content).await;
-            outcome.map(|result| result.map(|_| ()).map_err(|mismatch| mismatch.to_string()))
-        }
-    }
-}
-
-/// Writes one object, without retries.
-pub async fn put(session: &mut Session, bucket: &str, key: &str, length: u64) -> Outcome<()> {
-    let put = PutRequest::with_generated_content(bucket, key, CONTENT_VERSION, length);
-    session.put(&put).await.map(|_| ())
 }
 
 #[cfg(test)]
@@ -259,13 +175,12 @@ mod tests {
 
     async fn write_delete_and_read(defect: Defect) -> anyhow::Result<()> {
         let store = FakeStore::start(defect).await;
-        let bucket_location = BucketLocation { target: &store.target, bucket: "bucket" };
-        let mut objects = ObjectSet::default();
-        objects.write(bucket_location, "k", &[100; 200]).await?;
+        let mut objects = ObjectSet::new(&store.account());
+        objects.write("k", &[100; 200]).await?;
         let deleted_keys = objects.random_subset(50, &mut StdRng::seed_from_u64(1));
-        objects.delete(bucket_location, &deleted_keys).await?;
+        objects.delete(&deleted_keys).await?;
         assert_eq!(objects.length_by_key.len(), 200 - deleted_keys.len());
-        objects.read_and_verify(bucket_location).await.map(|_| ())
+        objects.verify().await.map(|_| ())
     }
 
     #[tokio::test]

@@ -4,16 +4,13 @@
 //! Each node runs in its own network namespace (see [`Network`]). A cut drops packets silently. If a majority of the
 //! cell can communicate and clients can reach it, writes must continue.
 
-use super::fault_rounds::{FaultRoundFixture, RoundOptions};
+use super::{fault_rounds::RoundOptions, runner::Fixture, traffic::TrafficClients};
 use crate::{
     faults::{ClusterOptions, Network, NetworkHost},
     limits::{PARTITION_DURATION, PARTITION_WRITE_PAUSE_MAX},
 };
 use anyhow::Context;
-use bulkhead_loadtest::{
-    clock,
-    limits::{AVAILABILITY_TIMEOUT, RESTART_TIMEOUT},
-};
+use bulkhead_loadtest::{clock, limits::RESTART_TIMEOUT};
 use rand::seq::IndexedRandom as _;
 use std::{fmt, time::Duration};
 
@@ -134,62 +131,38 @@ pub async fn run(options: &RoundOptions) -> anyhow::Result<()> {
     }
 
     let network = Network::create()?;
-    let cluster_options =
-        |_| ClusterOptions { network: Some(network), small_logs_and_extents: true, ..ClusterOptions::default() };
-    options
-        .run_rounds("partition", cluster_options, async |fixture, round| run_round(fixture, network, round).await)
-        .await
-}
+    let cluster_options = |_| ClusterOptions { network: Some(network), ..ClusterOptions::small() };
+    let partition = async |fixture: &mut Fixture, traffic: &TrafficClients, round: u32| {
+        let partition = Partition::ALL[(round as usize - 1) % Partition::ALL.len()];
+        let leader = find_leader(fixture).await?;
+        let others: Vec<NetworkHost> = NetworkHost::nodes().filter(|node| *node != leader).collect();
+        let follower = *others.choose(&mut fixture.rng).context("a cell has more than one node")?;
 
-async fn run_round(fixture: &mut FaultRoundFixture, network: Network, round: u32) -> anyhow::Result<()> {
-    let partition = Partition::ALL[(round as usize - 1) % Partition::ALL.len()];
-    fixture.run_traffic_for_random_time().await?;
-    let leader = find_leader(fixture).await?;
-    let others: Vec<NetworkHost> = NetworkHost::nodes().filter(|node| *node != leader).collect();
-    let follower = *others.choose(&mut fixture.rng).context("a cell has more than one node")?;
-    let description = format!("round {round}: {partition}");
-    let longest_pause = cut_links(fixture, network, &partition.dropped_directions(leader, follower), partition).await;
-    network.unblock_all_links()?;
-
-    let longest_pause = longest_pause.with_context(|| description.clone())?;
-    let healed_at = clock::now();
-    let recovery = async {
-        fixture.traffic.wait_for_writes(AVAILABILITY_TIMEOUT).await?;
-        let recovery_time = clock::now() - healed_at;
-        anyhow::Ok((recovery_time, fixture.verify().await?))
+        let longest_pause =
+            cut_links(traffic, network, &partition.dropped_directions(leader, follower), partition).await;
+        network.unblock_all_links()?;
+        Ok(format!("{partition}: longest pause of writes {:.1?}", longest_pause.context(partition)?))
     };
-
-    let (recovery_time, verify_stats) = recovery.await.with_context(|| description.clone())?;
-    println!(
-        "{description}: longest pause of writes {:.1} s; after healing they went on within {:.1} s; {} objects ({} \
-         MiB) equal",
-        longest_pause.as_secs_f64(),
-        recovery_time.as_secs_f64(),
-        verify_stats.objects,
-        verify_stats.bytes >> 20
-    );
-
-    fixture.cluster.wait_until_ready(RESTART_TIMEOUT, &format!("{description}: not ready after healing")).await
+    options.run_rounds("partition", cluster_options, partition).await
 }
 
 /// Cuts the links for [`PARTITION_DURATION`]. Returns the longest time without an acknowledged write.
 async fn cut_links(
-    fixture: &FaultRoundFixture,
+    traffic: &TrafficClients,
     network: Network,
     dropped_directions: &[(NetworkHost, NetworkHost)],
     partition: Partition,
 ) -> anyhow::Result<Duration> {
-    let pause_guard =
-        if partition == Partition::LeaderIsolatedWhileIdle { Some(fixture.traffic.pause().await) } else { None };
-    fixture.traffic.write_acks.reset(clock::now());
+    let pause_guard = if partition == Partition::LeaderIsolatedWhileIdle { Some(traffic.pause().await) } else { None };
+    traffic.write_acks.reset(clock::now());
     for (from, to) in dropped_directions {
         network.block_one_way(*from, *to)?;
     }
 
     tokio::time::sleep(PARTITION_DURATION).await;
     drop(pause_guard);
-    let longest_pause = fixture.traffic.write_acks.longest_pause(clock::now());
-    fixture.traffic.check_no_violations()?;
+    let longest_pause = traffic.write_acks.longest_pause(clock::now());
+    traffic.check_no_violations()?;
     anyhow::ensure!(
         !partition.expects_writes_to_continue() || longest_pause <= PARTITION_WRITE_PAUSE_MAX,
         "writes paused for {longest_pause:?}"
@@ -197,7 +170,7 @@ async fn cut_links(
     Ok(longest_pause)
 }
 
-async fn find_leader(fixture: &FaultRoundFixture) -> anyhow::Result<NetworkHost> {
+async fn find_leader(fixture: &Fixture) -> anyhow::Result<NetworkHost> {
     let leader_id = fixture.cluster.wait_for_leader(&fixture.cell, RESTART_TIMEOUT).await?.node;
     let node = leader_id.with_context(|| format!("cell {} has no leader", fixture.cell))?;
     Ok(NetworkHost::Node(u8::try_from(node.0)?))

@@ -1,24 +1,19 @@
 //! Probe clients that read and write small objects at a steady rate and record every request. They measure how a fault
 //! affects other tenants.
 
-use super::objects::put;
 use crate::limits::PROBE_SAMPLES_MAX;
 use bulkhead_loadtest::{
-    client::{Outcome, PayloadSigning, S3Target, Session},
-    closed_loop::{LoadWorker, OperationResult, TimedResult, WRONG_BYTES_ERROR, run_worker},
+    clock,
+    closed_loop::{BackgroundWorkers, LoadWorker, OperationResult, TimedResult},
+    load::{BucketClient, LoadAccount, Request},
     report::RequestLatencySummary,
-    workload::ObjectContent,
 };
 use parking_lot::Mutex;
 use std::{
     ops::Range,
-    sync::{
-        Arc,
-        atomic::{AtomicBool, Ordering},
-    },
+    sync::Arc,
     time::{Duration, Instant},
 };
-use tokio::task::JoinSet;
 
 const OBJECT_BYTES: u64 = 4 << 10;
 const KEYS_PER_CLIENT: u64 = 8;
@@ -27,48 +22,33 @@ const TIMEOUT: Duration = Duration::from_secs(40);
 
 /// A group of running clients.
 pub struct ProbeClients {
-    client_count: u64,
-    shared: Arc<SharedState>,
-    tasks: JoinSet<()>,
-}
-
-#[derive(Default)]
-struct SharedState {
-    stop: AtomicBool,
-    results: Mutex<Vec<TimedResult>>,
-}
-
-impl SharedState {
-    fn record(&self, result: TimedResult) {
-        let mut results = self.results.lock();
-        if results.len() < PROBE_SAMPLES_MAX {
-            results.push(result);
-        }
-    }
+    results: Arc<Mutex<Vec<TimedResult>>>,
+    workers: BackgroundWorkers,
 }
 
 impl ProbeClients {
-    /// Starts `clients` clients on `bucket`. Each sends one request per `interval`, or as soon as its previous request
-    /// has finished if that takes longer.
-    pub fn start(target: &Arc<S3Target>, bucket: &str, clients: u64, interval: Duration) -> Self {
-        let shared = Arc::<SharedState>::default();
-        let mut tasks = JoinSet::new();
+    /// Starts `clients` clients. Each sends one request per `interval`, or as soon as its previous request has finished
+    /// if that takes longer.
+    pub fn start(account: &LoadAccount, clients: u64, interval: Duration) -> Self {
+        let mut probes = Self { results: Arc::default(), workers: BackgroundWorkers::default() };
         for number in 0..clients {
-            let session = Session::new(target.clone(), PayloadSigning::Unsigned).with_timeout(TIMEOUT);
-            let client = Client { session, bucket: bucket.to_owned(), number, step_number: 0 };
-            let shared = shared.clone();
-            tasks.spawn(async move {
-                let is_stopped = |_| shared.stop.load(Ordering::Relaxed);
-                run_worker(client, Some(interval), is_stopped, |request| shared.record(request)).await;
+            let client = BucketClient::new(vec![account.session().with_timeout(TIMEOUT)], &account.bucket);
+            let results = probes.results.clone();
+            probes.workers.spawn(Client { client, number, step_number: 0 }, Some(interval), move |result| {
+                let mut results = results.lock();
+                if results.len() < PROBE_SAMPLES_MAX {
+                    results.push(result);
+                }
             });
         }
-
-        Self { client_count: clients, shared, tasks }
+        probes
     }
 
-    /// Number of clients.
-    pub fn client_count(&self) -> u64 {
-        self.client_count
+    /// Waits for `duration`, and returns the stats of the requests that finished meanwhile.
+    pub async fn measure(&self, duration: Duration) -> RequestLatencySummary {
+        let started_at = clock::now();
+        tokio::time::sleep(duration).await;
+        self.stats_between(started_at, clock::now())
     }
 
     /// Returns the stats of the requests that finished between `from` and `to`.
@@ -78,7 +58,7 @@ impl ProbeClients {
 
     /// Returns the stats of the requests that finished in any of these periods.
     pub fn stats_within(&self, periods: &[Range<Instant>]) -> RequestLatencySummary {
-        let results = self.shared.results.lock();
+        let results = self.results.lock();
         let is_within = |result: &&TimedResult| periods.iter().any(|period| period.contains(&result.ended_at));
         let matching: Vec<TimedResult> = results.iter().filter(is_within).cloned().collect();
         drop(results);
@@ -90,18 +70,18 @@ impl ProbeClients {
     /// # Errors
     /// Fails if a client panicked.
     pub async fn stop(mut self) -> anyhow::Result<()> {
-        self.shared.stop.store(true, Ordering::Relaxed);
-        while let Some(join_result) = self.tasks.join_next().await {
-            join_result?;
-        }
-        Ok(())
+        self.workers.stop().await
     }
+}
+
+/// The highest acceptable p99 latency during a fault. An increase of 20 ms is always allowed.
+pub fn p99_limit(baseline: Duration, tolerance_percent: u32) -> Duration {
+    baseline.mul_f64(1.0 + f64::from(tolerance_percent) / 100.0).max(baseline + Duration::from_millis(20))
 }
 
 /// A client that alternately writes an object and reads it back.
 struct Client {
-    session: Session,
-    bucket: String,
+    client: BucketClient,
     number: u64,
     step_number: u64,
 }
@@ -110,23 +90,13 @@ impl LoadWorker for Client {
     async fn run_operation(&mut self) -> OperationResult {
         let key = format!("pulse/{}/{}", self.number, self.step_number / 2 % KEYS_PER_CLIENT);
         let is_write = self.step_number.is_multiple_of(2);
-        let error = if is_write {
-            put(&mut self.session, &self.bucket, &key, OBJECT_BYTES).await.failure_label()
-        } else {
-            read_error_if_any(&mut self.session, &self.bucket, &key).await
-        };
+        let bytes = OBJECT_BYTES;
+        let request = if is_write { Request::Put { key, bytes } } else { Request::Get { key, bytes } };
+        let result = OperationResult::from(self.client.send(&request).await);
 
         // After a failed write there is nothing to read, so skip the next step.
-        self.step_number += if is_write && error.is_some() { 2 } else { 1 };
-        OperationResult { bytes: OBJECT_BYTES, error }
-    }
-}
-
-async fn read_error_if_any(session: &mut Session, bucket: &str, key: &str) -> Option<String> {
-    let expected = ObjectContent::new(key, 1, OBJECT_BYTES);
-    match session.get_verified(bucket, key, expected).await {
-        Outcome::Ok(Err(mismatch)) => Some(format!("{WRONG_BYTES_ERROR}: {mismatch}")),
-        other => other.failure_label(),
+        self.step_number += if is_write && result.error.is_some() { 2 } else { 1 };
+        result
     }
 }
 
@@ -134,13 +104,12 @@ async fn read_error_if_any(session: &mut Session, bucket: &str, key: &str) -> Op
 mod tests {
     use super::*;
     use crate::fake_store::{Defect, FakeStore};
-    use bulkhead_loadtest::clock;
 
     #[tokio::test]
     async fn correct_store_causes_no_probe_errors() {
         let store = FakeStore::start(Defect::None).await;
         let started_at = clock::now();
-        let probes = ProbeClients::start(&store.target, "b", 2, Duration::from_millis(1));
+        let probes = ProbeClients::start(&store.account(), 2, Duration::from_millis(1));
         assert!(
             clock::wait_until(TIMEOUT, async || probes.stats_between(started_at, clock::now()).requests > 20).await
         );

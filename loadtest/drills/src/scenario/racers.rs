@@ -4,13 +4,17 @@
 //! an unknown outcome may have taken effect, which reading the key reveals, but a round in which no writer gets a
 //! success response fails. With `--kill-leader`, the cell's leader is killed in the middle of every round.
 
-use crate::{faults::VictimProcess, service_under_test::ServiceOptions};
+use crate::{
+    faults::{VictimProcess, outage},
+    service_under_test::ServiceOptions,
+};
 use anyhow::Context;
 use bulkhead_loadtest::{
     client::{Outcome, PayloadSigning, PutRequest, S3Target, Session, WriteCondition},
     clock,
     fleet::LocalCluster,
     limits::RESTART_TIMEOUT,
+    load::LoadAccount,
     workload::ObjectContent,
 };
 use bulkhead_model::CellId;
@@ -65,21 +69,15 @@ enum RaceOutcome {
 /// Fails at the first round that does not have exactly one winner.
 pub async fn run(options: &RacersOptions) -> anyhow::Result<()> {
     let service = options.service.connect_or_start().await?;
-    let (target, cell) = if options.kill_leader {
-        let (target, cell) = service.new_account_target_and_cell("racers").await?;
-        (target, Some(cell))
+    let (LoadAccount { target, bucket }, cell_for_leader_kill) = if options.kill_leader {
+        let tenant = service.create_tenant("racers").await?;
+        (tenant.account, Some((service.cluster.clone(), tenant.cell)))
     } else {
-        (service.target.clone(), None)
+        (LoadAccount::with_new_bucket(&service.target, "racers").await?, None)
     };
 
-    let bucket = super::create_unique_bucket(&target, "racers").await?;
     let mut session = Session::new(target.clone(), PayloadSigning::Signed);
-    let race = Race {
-        writer_count: options.racers,
-        target,
-        bucket,
-        cell_for_leader_kill: cell.map(|cell| (service.cluster.clone(), cell)),
-    };
+    let race = Race { writer_count: options.racers, target, bucket, cell_for_leader_kill };
 
     for round in 1..=options.rounds {
         let outcome_counts = race.run(&format!("absent/{round}"), WriteCondition::IfAbsent).await?;
@@ -146,8 +144,7 @@ impl Race {
         let stored_writer = read_stored_writer(&self.target, &self.bucket, key).await?;
         if let Some((cluster, victim)) = killed_leader {
             victim.wait_for_exit(RESTART_TIMEOUT).await?;
-            cluster.start(&victim.name).await?;
-            cluster.wait_until_ready(RESTART_TIMEOUT, "not ready again after the round").await?;
+            outage::restart(cluster, &[&victim.name]).await?;
         }
 
         check_and_count_outcomes(&outcomes, stored_writer).with_context(|| format!("{key}: held by {stored_writer}"))

@@ -3,12 +3,13 @@
 //! compaction removes it. The drill checks that the dead records, removed or not, account for all freed chunks.
 
 use super::{
-    fixture::{RequiredScans, ScenarioFixture, node_reports},
     objects::{self, ObjectSet},
+    redundancy::node_reports,
+    runner::{Fixture, Scenario, poll},
 };
 use crate::{
     faults::ClusterOptions,
-    limits::{PROGRESS_INTERVAL, SMALL_EXTENT_BYTES, SPACE_RECLAIM_TIMEOUT, STATUS_POLL_INTERVAL},
+    limits::{SMALL_EXTENT_BYTES, SPACE_RECLAIM_TIMEOUT},
     service_under_test::ServiceOptions,
 };
 use anyhow::Context;
@@ -16,7 +17,7 @@ use bulkhead_api::CellStorage;
 use bulkhead_loadtest::{clock, fleet::ProcessInfo, machine, report::parse_size};
 use bulkhead_model::{Blueprint, NodeId, api::cell::NodeStorage};
 use clap::Args;
-use std::{collections::BTreeMap, path::Path, time::Duration};
+use std::{collections::BTreeMap, path::Path};
 
 const OBJECT_SIZE_RANGE: std::ops::RangeInclusive<u64> = 4 << 10..=16 << 20;
 const DELETED_PERCENT: u32 = 90;
@@ -57,24 +58,20 @@ struct NodeSample {
 /// # Errors
 /// Fails if space is not freed, an object is lost, or the counts do not agree.
 pub async fn run(options: &ReclaimOptions) -> anyhow::Result<()> {
-    let cluster_options =
-        ClusterOptions { small_logs_and_extents: true, fast_background_jobs: true, ..ClusterOptions::default() };
-    let mut fixture =
-        ScenarioFixture::start(&options.service, cluster_options, "reclaim", options.seed, options.size * 5).await?;
-    fixture.run_with_diagnostics(async |fixture| run_scenario(fixture, options).await).await
+    let scenario =
+        Scenario::new("reclaim", ClusterOptions::small_and_fast(), options.seed).requiring_bytes(options.size * 5);
+    scenario.run(&options.service, async |fixture| run_scenario(fixture, options).await).await
 }
 
-async fn run_scenario(fixture: &mut ScenarioFixture, options: &ReclaimOptions) -> anyhow::Result<()> {
+async fn run_scenario(fixture: &mut Fixture, options: &ReclaimOptions) -> anyhow::Result<()> {
     let blueprint = std::fs::read_to_string(fixture.cluster.data_dir().join("blueprints/dev.toml"))?;
     let blueprint = Blueprint::parse(&blueprint)?;
     let lengths = objects::random_lengths(OBJECT_SIZE_RANGE, options.size, &mut fixture.rng);
-    let mut objects = ObjectSet::default();
-    let write_stats = objects.write(fixture.bucket_location(), "object", &lengths).await?;
+    let mut objects = ObjectSet::new(&fixture.account);
+    let write_stats = objects.write("object", &lengths).await?;
     let scale = FULL_SCALE_BYTES as f64 / options.size as f64;
     println!("written: {write_stats}; this is 1/{scale:.0} of 50 GiB");
-    fixture
-        .wait_for_full_redundancy(RequiredScans { scrub: false, ..RequiredScans::census_and_scrub_from_now() }, |_| {})
-        .await?;
+    fixture.wait_for_full_redundancy().await?;
 
     let before = sample_nodes(fixture).await?;
     let written_chunks = count_chunks(&objects, &blueprint);
@@ -85,11 +82,15 @@ async fn run_scenario(fixture: &mut ScenarioFixture, options: &ReclaimOptions) -
     );
 
     let keys_to_delete = objects.random_subset(DELETED_PERCENT, &mut fixture.rng);
-    let delete_stats = objects.delete(fixture.bucket_location(), &keys_to_delete).await?;
+    let delete_stats = objects.delete(&keys_to_delete).await?;
     println!("deleted: {delete_stats}");
 
     let remaining_chunks = count_chunks(&objects, &blueprint);
-    let elapsed = wait_until_reclaimed(fixture, remaining_chunks).await?;
+    let deleted_at = clock::now();
+    let check = async || check_reclaimed(&fixture.storage().await?, remaining_chunks);
+    poll("the space is not free", SPACE_RECLAIM_TIMEOUT, check).await?;
+    let elapsed = clock::now() - deleted_at;
+
     let after = sample_nodes(fixture).await?;
     print_samples("after", &after);
     println!(
@@ -102,7 +103,7 @@ async fn run_scenario(fixture: &mut ScenarioFixture, options: &ReclaimOptions) -
             .with_context(|| format!("node {node_id}"))?;
     }
 
-    let read_stats = objects.read_and_verify(fixture.bucket_location()).await?;
+    let read_stats = objects.verify().await?;
     println!("reclaim passed: the remaining objects are intact: {read_stats}");
     Ok(())
 }
@@ -114,8 +115,8 @@ fn count_chunks(objects: &ObjectSet, blueprint: &Blueprint) -> u64 {
     chunked_lengths.map(|length| length.div_ceil(u64::from(sizes.chunk_bytes))).sum()
 }
 
-async fn sample_nodes(fixture: &ScenarioFixture) -> anyhow::Result<BTreeMap<NodeId, NodeSample>> {
-    let storage = fixture.cluster.cell_details(&fixture.cell).await?.storage;
+async fn sample_nodes(fixture: &Fixture) -> anyhow::Result<BTreeMap<NodeId, NodeSample>> {
+    let storage = fixture.storage().await?;
     let processes = fixture.nodes().await?;
     let sample_node = |node: &NodeStorage| {
         let process =
@@ -161,57 +162,20 @@ fn print_samples(label: &str, nodes: &BTreeMap<NodeId, NodeSample>) {
     }
 }
 
-/// Waits until every node holds exactly the chunks of the remaining objects and compaction has nothing left to do.
-async fn wait_until_reclaimed(fixture: &ScenarioFixture, remaining_chunks: u64) -> anyhow::Result<Duration> {
-    let started_at = clock::now();
-    let mut last_printed_at = started_at;
-    loop {
-        let pending_reason = match fixture.cluster.cell_details(&fixture.cell).await {
-            Ok(details) => match pending_reclaim_reason(&details.storage, remaining_chunks) {
-                None => return Ok(clock::now() - started_at),
-                Some(reason) => reason,
-            },
-            Err(error) => format!("{error:#}"),
-        };
+/// Checks that every node holds exactly the chunks of the remaining objects, and that compaction has nothing left to do.
+fn check_reclaimed(storage: &CellStorage, remaining_chunks: u64) -> anyhow::Result<()> {
+    anyhow::ensure!(storage.nodes.iter().all(|node| node.storage.is_some()), "a node does not answer");
+    for NodeStorage { node, chunks, trash, extents, .. } in node_reports(storage) {
+        anyhow::ensure!(*chunks == remaining_chunks, "node {node} holds {chunks} chunks instead of {remaining_chunks}");
+        anyhow::ensure!(trash.extents == 0, "node {node} has {} extents in trash", trash.extents);
 
-        let now = clock::now();
-        anyhow::ensure!(
-            now - started_at < SPACE_RECLAIM_TIMEOUT,
-            "the space is not free after {:?}: {pending_reason}",
-            now - started_at
-        );
-
-        if now - last_printed_at >= PROGRESS_INTERVAL {
-            println!("  after {:.0} s: {pending_reason}", (now - started_at).as_secs_f64());
-            last_printed_at = now;
+        for extent in extents {
+            if needs_compaction(&extent.state, extent.live_bytes, extent.dead_bytes) {
+                anyhow::bail!("extent {} of node {node} has {} MiB to free", extent.extent, extent.dead_bytes / MIB);
+            }
         }
-        tokio::time::sleep(STATUS_POLL_INTERVAL).await;
     }
-}
-
-/// The reason why some space is still to be freed, if any.
-fn pending_reclaim_reason(storage: &CellStorage, remaining_chunks: u64) -> Option<String> {
-    if storage.nodes.iter().any(|node| node.storage.is_none()) {
-        return Some("a node does not answer".into());
-    }
-
-    node_reports(storage).find_map(|node| {
-        if node.chunks != remaining_chunks {
-            return Some(format!("node {} holds {} chunks, and {remaining_chunks} are needed", node.node, node.chunks));
-        }
-        if node.trash.extents > 0 {
-            return Some(format!("node {} has {} extents in trash", node.node, node.trash.extents));
-        }
-
-        let uncompacted =
-            node.extents.iter().find(|extent| needs_compaction(&extent.state, extent.live_bytes, extent.dead_bytes))?;
-        Some(format!(
-            "extent {} of node {} has {} MiB to free",
-            uncompacted.extent,
-            node.node,
-            uncompacted.dead_bytes / MIB
-        ))
-    })
+    Ok(())
 }
 
 fn needs_compaction(state: &str, live_bytes: u64, dead_bytes: u64) -> bool {

@@ -2,12 +2,12 @@
 //! command. Every object is then compared byte for byte.
 
 use super::{
-    fixture::ScenarioFixture,
-    objects::{BucketLocation, ObjectSet},
+    objects::ObjectSet,
+    runner::{Fixture, Scenario},
 };
 use crate::{faults::ClusterOptions, limits::REWIND_TIMEOUT, service_under_test::ServiceOptions};
 use anyhow::{Context, ensure};
-use bulkhead_loadtest::clock;
+use bulkhead_loadtest::{clock, load::LoadAccount};
 use bulkhead_model::api::cell::{RewindStatus, UndoLogStatus};
 use clap::Args;
 use std::time::Duration;
@@ -38,40 +38,32 @@ pub struct RewindOptions {
 /// # Errors
 /// Fails if an object is not restored, or an object of the neighbouring account is wrong.
 pub async fn run(options: &RewindOptions) -> anyhow::Result<()> {
-    let required_bytes = options.objects as u64 * 4_096;
-    let mut fixture =
-        ScenarioFixture::start(&options.service, ClusterOptions::default(), "restore", options.seed, required_bytes)
-            .await?;
-    fixture.run_with_diagnostics(async |fixture| run_scenario(fixture, options.objects).await).await
+    let scenario = Scenario::new("restore", ClusterOptions::default(), options.seed)
+        .requiring_bytes(options.objects as u64 * 4_096);
+    scenario.run(&options.service, async |fixture| run_scenario(fixture, options.objects).await).await
 }
 
-async fn run_scenario(fixture: &mut ScenarioFixture, object_count: usize) -> anyhow::Result<()> {
-    // Create the neighbour before writing any objects. New accounts are placed in the emptier cell, so later it would
-    // not be placed in this one.
-    let neighbour = super::create_neighbour_account(&fixture.service, &fixture.cell).await?;
-    let neighbour = BucketLocation { target: &neighbour.0, bucket: &neighbour.1 };
+async fn run_scenario(fixture: &mut Fixture, object_count: usize) -> anyhow::Result<()> {
+    let neighbour = &fixture.create_neighbour().await?;
     let lengths: Vec<u64> = (0..object_count)
         .map(|index| SMALL_AND_LARGE_BYTES[usize::from(index % OBJECTS_PER_LARGE_OBJECT == 0)])
         .collect();
-    let mut original_objects = ObjectSet { client_count: Some(CLIENTS), ..ObjectSet::default() };
-    println!("written: {}", original_objects.write(fixture.bucket_location(), "object", &lengths).await?);
+    let mut original_objects = ObjectSet { client_count: CLIENTS, ..ObjectSet::new(&fixture.account) };
+    println!("written: {}", original_objects.write("object", &lengths).await?);
     let rewind_time = clock::wall_time().format(&Rfc3339)?;
 
     let changed_keys = original_objects.random_subset(CHANGED_PERCENT, &mut fixture.rng);
     let (overwritten, deleted) = changed_keys.split_at(changed_keys.len() / 2);
     let mut changed_objects = original_objects.clone();
     let overwritten: Vec<_> = overwritten.iter().map(|(key, length)| (key.clone(), length + 1)).collect();
-    println!("overwritten: {}", changed_objects.write_keys(fixture.bucket_location(), overwritten).await?);
-    println!("deleted: {}", changed_objects.delete(fixture.bucket_location(), deleted).await?);
+    println!("overwritten: {}", changed_objects.write_keys(overwritten).await?);
+    println!("deleted: {}", changed_objects.delete(deleted).await?);
     let undo_log = undo_log_status(fixture).await?;
     println!("the undo log keeps {} bytes in {} records", undo_log.bytes, undo_log.records);
 
     let baseline = measure_write_and_read_time(neighbour).await?;
     let mut slowest_neighbour_round = Duration::ZERO;
-    fixture
-        .cluster
-        .run_cli(&["account", "rewind", &fixture.account.to_string(), "--at", &rewind_time, "--wait", "0"])
-        .await?;
+    fixture.account_command(&["rewind"], &["--at", &rewind_time, "--wait", "0"]).await?;
 
     let deadline = clock::now() + REWIND_TIMEOUT;
     let (RewindStatus { started_at, counts, .. }, finished_at) = loop {
@@ -95,19 +87,18 @@ async fn run_scenario(fixture: &mut ScenarioFixture, object_count: usize) -> any
          {slowest_neighbour_round:.0?} at most meanwhile"
     );
     ensure!((counts.restored, counts.deleted, counts.failed) == (changed_keys.len() as u64, 0, 0), "{counts:?}");
-    println!("compared: {}", original_objects.read_and_verify(fixture.bucket_location()).await?);
+    println!("compared: {}", original_objects.verify().await?);
     Ok(())
 }
 
-async fn undo_log_status(fixture: &ScenarioFixture) -> anyhow::Result<UndoLogStatus> {
-    let output = fixture.cluster.run_cli(&["--json", "account", "undo-log", &fixture.account.to_string()]).await?;
-    Ok(serde_json::from_str(&output)?)
+async fn undo_log_status(fixture: &Fixture) -> anyhow::Result<UndoLogStatus> {
+    Ok(serde_json::from_str(&fixture.account_command(&["undo-log"], &["--json"]).await?)?)
 }
 
-async fn measure_write_and_read_time(bucket_location: BucketLocation<'_>) -> anyhow::Result<Duration> {
+async fn measure_write_and_read_time(account: &LoadAccount) -> anyhow::Result<Duration> {
     let started_at = clock::now();
-    let mut objects = ObjectSet::default();
-    objects.write(bucket_location, "object", &[SMALL_AND_LARGE_BYTES[0]; NEIGHBOUR_OBJECTS_PER_ROUND]).await?;
-    objects.read_and_verify(bucket_location).await?;
+    let mut objects = ObjectSet::new(account);
+    objects.write("object", &[SMALL_AND_LARGE_BYTES[0]; NEIGHBOUR_OBJECTS_PER_ROUND]).await?;
+    objects.verify().await?;
     Ok(clock::now() - started_at)
 }

@@ -1,29 +1,29 @@
 //! `runbooks`: injects common operational faults, one after another. `bulkhead health` must promptly report each as a
 //! single kind of problem, and the steps in its runbook must resolve it.
 
+use super::runner::{Fixture, Scenario, poll};
 use crate::{
     faults::{ClusterOptions, check_disks_supported},
-    limits::{FULL_DISK_TEST_DISK_BYTES, FULL_REDUNDANCY_TIMEOUT, STATUS_POLL_INTERVAL},
-    service_under_test::{ServiceOptions, ServiceUnderTest},
+    limits::{FULL_DISK_TEST_DISK_BYTES, FULL_REDUNDANCY_TIMEOUT},
+    service_under_test::ServiceOptions,
 };
 use anyhow::{Context, ensure};
 use bulkhead_api::health::{HealthReport, ProblemKind};
 use bulkhead_loadtest::{
     admin::AdminClient,
     certify::CellUnderTest,
-    client::{PayloadSigning, PutRequest, S3Target, Session, create_first_bucket},
     clock,
-    fleet::ProcessRole,
+    load::{LoadAccount, Request},
 };
 use bulkhead_model::{
-    CellId, NodeId,
+    NodeId,
     api::{
         cell::ALLOW_FAULTS,
         faults::{Fault, FaultPermit, FaultPermitPurpose},
     },
 };
 use clap::{Args, ValueEnum};
-use std::{collections::BTreeSet, convert::Infallible, fs, path::Path, sync::Arc, time::Duration};
+use std::{collections::BTreeSet, convert::Infallible, fs, path::Path, time::Duration};
 
 /// The key and certificate that the router presents to S3 clients, in the fleet's `tls` directory.
 const S3_CERTIFICATE_FILES: [&str; 2] = ["s3.key", "s3.crt"];
@@ -90,59 +90,46 @@ impl OperationalFault {
 pub async fn run(options: &RunbooksOptions) -> anyhow::Result<()> {
     let disk_support = check_disks_supported();
     let cluster_options = ClusterOptions {
-        small_logs_and_extents: true,
         s3_tls: true,
         three_control_plane_nodes: true,
         disk_bytes: disk_support.is_ok().then_some(FULL_DISK_TEST_DISK_BYTES),
-        ..ClusterOptions::default()
+        ..ClusterOptions::small()
     };
 
-    let service = options.service.connect_or_start_with(cluster_options).await?;
-    let has_loop_disks = service.cluster.data_dir().join("disks").is_dir();
-    let (target, cell) = service.new_account_target_and_cell("runbooks").await?;
-    create_first_bucket(&target, "runbooks").await?;
-
-    let tester = RunbookTester { service: &service, cell, report_timeout: Duration::from_secs(options.within) };
     let faults = if options.only.is_empty() { OperationalFault::value_variants() } else { &options.only };
-    let test_runbooks = async {
+    let test_runbooks = async |fixture: &Fixture| {
+        let tester = RunbookTester { fixture, report_timeout: Duration::from_secs(options.within) };
         for fault in faults {
-            if *fault == OperationalFault::FullDisk && !has_loop_disks {
-                let reason = disk_support
-                    .as_ref()
-                    .err()
-                    .map_or_else(|| "no private cluster".to_owned(), |error| format!("{error:#}"));
-                println!("SKIPPED: a full disk: {reason}");
+            if *fault == OperationalFault::FullDisk && !fixture.cluster.data_dir().join("disks").is_dir() {
+                match &disk_support {
+                    Ok(()) => println!("SKIPPED: a full disk: no private cluster"),
+                    Err(error) => println!("SKIPPED: a full disk: {error:#}"),
+                }
                 continue;
             }
-
             tester.test_runbook(*fault).await.with_context(|| format!("{fault:?}"))?;
         }
-
         anyhow::Ok(())
     };
 
     // A slow disk can be detected only while the cell serves requests.
-    let result = tokio::select! {
-        write_result = write_continuously(&target) => write_result.map(|never| match never {}),
-        result = test_runbooks => result,
+    let drill = async |fixture: &mut Fixture| {
+        tokio::select! {
+            never = write_continuously(&fixture.account) => match never {},
+            result = test_runbooks(fixture) => result,
+        }
     };
-
-    if result.is_err() {
-        eprintln!("{}", service.log_tails());
-    }
-    result
+    Scenario::on_any_fleet("runbooks", cluster_options, 0).run(&options.service, drill).await
 }
 
 /// Writes until cancelled. Failed writes are ignored.
-async fn write_continuously(target: &Arc<S3Target>) -> anyhow::Result<Infallible> {
+async fn write_continuously(account: &LoadAccount) -> Infallible {
     const WRITE_INTERVAL: Duration = Duration::from_millis(50);
-    let mut session = Session::new(target.clone(), PayloadSigning::Unsigned);
-    for version in 1..=u64::MAX {
-        let put = PutRequest::with_generated_content("runbooks", "key", version, 64 << 10);
-        session.put(&put).await;
+    let mut client = account.client();
+    loop {
+        client.send(&Request::Put { key: "key".into(), bytes: 64 << 10 }).await;
         tokio::time::sleep(WRITE_INTERVAL).await;
     }
-    anyhow::bail!("there are more versions")
 }
 
 /// Returns the kinds of the most severe problems. `RequestsFailing` is ignored, because it is a symptom of many faults
@@ -154,8 +141,7 @@ fn most_severe_kinds(health: &HealthReport) -> BTreeSet<&'static str> {
 }
 
 struct RunbookTester<'a> {
-    service: &'a ServiceUnderTest,
-    cell: CellId,
+    fixture: &'a Fixture,
     report_timeout: Duration,
 }
 
@@ -211,24 +197,21 @@ impl RunbookTester<'_> {
         timeout: Duration,
         condition: impl Fn(&HealthReport) -> bool,
     ) -> anyhow::Result<HealthReport> {
-        let deadline = clock::now() + timeout;
-        loop {
-            let health = self.service.cluster.health().await;
-            match health {
-                Ok(health) if condition(&health) => return Ok(health),
-                health if clock::now() >= deadline => anyhow::bail!("{failure_message} after {timeout:?}: {health:?}"),
-                Ok(_) | Err(_) => tokio::time::sleep(STATUS_POLL_INTERVAL).await,
-            }
-        }
+        let check = async || {
+            let health = self.fixture.cluster.health().await?;
+            ensure!(condition(&health), "{health:?}");
+            Ok(health)
+        };
+        poll(failure_message, timeout, check).await
     }
 
     /// The name of a node of the cell, as `bulkhead node list` shows it.
     fn node_name(&self, node: u64) -> String {
-        format!("{}-{node}", self.cell)
+        format!("{}-{node}", self.fixture.cell)
     }
 
     async fn inject(&self, fault: OperationalFault) -> anyhow::Result<()> {
-        let cluster = &self.service.cluster;
+        let cluster = &self.fixture.cluster;
         match fault {
             OperationalFault::Node => cluster.stop(&self.node_name(2)).await,
             OperationalFault::Cell => cluster.kill(&[&self.node_name(2), &self.node_name(3)]).await,
@@ -238,7 +221,7 @@ impl RunbookTester<'_> {
             OperationalFault::SlowDisk => self.inject_node_fault(&Fault::SlowDisk { ms: 200 }).await,
             OperationalFault::FullDisk => self.inject_node_fault(&Fault::FillDisk { leave_bytes: 512 << 20 }).await,
             OperationalFault::EmptyDisk => {
-                let processes = cluster.processes_with_role(ProcessRole::Cell, Some(&self.cell)).await?;
+                let processes = self.fixture.nodes().await?;
                 let name = self.node_name(2);
                 let data_dir =
                     processes.iter().find(|process| process.name == name).context("it is listed")?.data_dir()?;
@@ -276,7 +259,7 @@ impl RunbookTester<'_> {
     }
 
     async fn follow_runbook(&self, fault: OperationalFault) -> anyhow::Result<()> {
-        let cluster = &self.service.cluster;
+        let cluster = &self.fixture.cluster;
         match fault {
             OperationalFault::Node => cluster.start(&self.node_name(2)).await,
             OperationalFault::Cell => cluster.start_all(&[&self.node_name(2), &self.node_name(3)]).await,
@@ -285,7 +268,9 @@ impl RunbookTester<'_> {
             OperationalFault::Clock | OperationalFault::SlowDisk | OperationalFault::FullDisk => {
                 self.inject_node_fault(&Fault::ClearAll).await
             }
-            OperationalFault::EmptyDisk => cluster.replace_node(&self.cell, NodeId(2), FULL_REDUNDANCY_TIMEOUT).await,
+            OperationalFault::EmptyDisk => {
+                cluster.replace_node(&self.fixture.cell, NodeId(2), FULL_REDUNDANCY_TIMEOUT).await
+            }
             OperationalFault::Certificate => {
                 let tls_dir = cluster.data_dir().join("tls");
                 for name in S3_CERTIFICATE_FILES {
@@ -299,7 +284,7 @@ impl RunbookTester<'_> {
 
     /// Injects a fault into the cell's last node.
     async fn inject_node_fault(&self, fault: &Fault) -> anyhow::Result<()> {
-        let cell = CellUnderTest::connect_local(&self.service.cluster, &self.cell).await?;
+        let cell = CellUnderTest::connect_local(&self.fixture.cluster, &self.fixture.cell).await?;
         let admin: &AdminClient = &cell.nodes.last().context("a cell has nodes")?.admin_client;
         admin.call(ALLOW_FAULTS, &FaultPermit { purpose: FaultPermitPurpose::Test, seconds: 600 }).await?;
         Ok(admin.inject_fault(fault).await?)

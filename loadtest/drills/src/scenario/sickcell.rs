@@ -2,23 +2,24 @@
 //! requests. Prints the tenants' latencies and errors before, during and after each fault, and the request rate at the
 //! faulty cell when it recovers.
 
-use super::probe_clients::ProbeClients;
+use super::{
+    probe_clients::{ProbeClients, p99_limit},
+    runner::{Fixture, Scenario},
+};
 use crate::{
-    faults::VictimProcess,
-    service_under_test::{ServiceOptions, ServiceUnderTest},
+    faults::{ClusterOptions, PausedProcess, VictimProcess, outage},
+    service_under_test::ServiceOptions,
 };
 use anyhow::Context;
 use bulkhead_loadtest::{
-    client::S3Target,
     clock,
-    fleet::{Listener, LocalCluster, ProcessInfo, ProcessRole},
-    limits::{ACCOUNT_CREATION_ATTEMPTS_MAX, AVAILABILITY_TIMEOUT, RESTART_TIMEOUT},
+    fleet::{Listener, LocalCluster, ProcessInfo},
+    limits::{AVAILABILITY_TIMEOUT, RESTART_TIMEOUT},
     report::RequestLatencySummary,
 };
-use bulkhead_model::CellId;
 use clap::Args;
-use futures::future::join_all;
-use std::{fmt, sync::Arc, time::Duration};
+use futures::future::{join, join_all};
+use std::{fmt, time::Duration};
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
     net::{TcpListener, TcpStream},
@@ -72,81 +73,54 @@ impl fmt::Display for FaultKind {
     }
 }
 
-/// The clients of one cell.
-struct CellClients {
-    cell: CellId,
-    probe_clients: ProbeClients,
-}
-
 /// Runs all faults.
 ///
 /// # Errors
 /// Fails if tenants of the healthy cell see errors or a higher p99, or the faulty cell does not recover, or it receives
 /// too many requests when it recovers.
 pub async fn run(options: &SickCellOptions) -> anyhow::Result<()> {
-    let service = options.service.connect_or_start().await?;
-    let (healthy, faulty) = create_accounts_in_two_cells(&service).await?;
-    println!("cell {} stays healthy, cell {} gets the faults", healthy.1, faulty.1);
+    let scenario = Scenario::on_any_fleet("sick", ClusterOptions::default(), 0);
+    scenario.run(&options.service, async |fixture| run_scenario(fixture, options).await).await
+}
 
-    let healthy = start_clients(healthy, options.clients, Duration::from_millis(20)).await?;
-    let faulty = start_clients(faulty, options.sick_clients, Duration::from_millis(10)).await?;
+async fn run_scenario(fixture: &Fixture, options: &SickCellOptions) -> anyhow::Result<()> {
+    let healthy_tenant = fixture.service.create_tenant_in("well", |cell| *cell != fixture.cell).await?;
+    println!("cell {} stays healthy, cell {} gets the faults", healthy_tenant.cell, fixture.cell);
+
+    let healthy = ProbeClients::start(&healthy_tenant.account, options.clients, Duration::from_millis(20));
+    let faulty = ProbeClients::start(&fixture.account, options.sick_clients, Duration::from_millis(10));
     let mut violations = Vec::new();
     for fault_kind in [FaultKind::Stopped, FaultKind::Hung, FaultKind::InvalidResponses] {
         tokio::time::sleep(Duration::from_secs(3)).await;
-        violations.extend(run_round(options, &service.cluster, &healthy, &faulty, fault_kind).await?);
+        violations.extend(run_round(options, fixture, &healthy, &faulty, fault_kind).await?);
     }
 
-    healthy.probe_clients.stop().await?;
-    faulty.probe_clients.stop().await?;
+    healthy.stop().await?;
+    faulty.stop().await?;
     anyhow::ensure!(violations.is_empty(), "{}", violations.join("; "));
     println!("sickcell passed");
     Ok(())
 }
 
-/// Two accounts in different cells.
-async fn create_accounts_in_two_cells(
-    service: &ServiceUnderTest,
-) -> anyhow::Result<((Arc<S3Target>, CellId), (Arc<S3Target>, CellId))> {
-    let first = service.new_account_target_and_cell("well").await?;
-    for number in 0..ACCOUNT_CREATION_ATTEMPTS_MAX {
-        let second = service.new_account_target_and_cell(&format!("sick-{number}")).await?;
-        if second.1 != first.1 {
-            return Ok((first, second));
-        }
-    }
-    anyhow::bail!("{ACCOUNT_CREATION_ATTEMPTS_MAX} accounts were all placed in cell {}", first.1)
-}
-
-async fn start_clients(
-    (target, cell): (Arc<S3Target>, CellId),
-    clients: u64,
-    interval: Duration,
-) -> anyhow::Result<CellClients> {
-    let bucket = format!("sickcell-{cell}-{}", clock::unix_millis());
-    super::create_first_bucket(&target, &bucket).await?;
-    let probe_clients = ProbeClients::start(&target, &bucket, clients, interval);
-    Ok(CellClients { cell, probe_clients })
-}
-
 async fn run_round(
     options: &SickCellOptions,
-    cluster: &LocalCluster,
-    healthy: &CellClients,
-    faulty: &CellClients,
+    fixture: &Fixture,
+    healthy: &ProbeClients,
+    faulty: &ProbeClients,
     fault_kind: FaultKind,
 ) -> anyhow::Result<Vec<String>> {
     let phase_duration = Duration::from_secs(options.seconds);
     let before = measure_phase(healthy, faulty, &format!("before {fault_kind}"), phase_duration).await;
-    let nodes: Vec<ProcessInfo> = cluster.processes_with_role(ProcessRole::Cell, Some(&faulty.cell)).await?;
+    let nodes = fixture.nodes().await?;
     let mut counter = RequestCounter::new(&nodes).await?;
     let baseline_rate = counter.measure_rate(Duration::from_secs(1)).await;
-    let cell_fault = CellFault::inject(cluster, &nodes, fault_kind).await?;
+    let cell_fault = CellFault::inject(&fixture.cluster, &nodes, fault_kind).await?;
     let during =
         measure_phase(healthy, faulty, &fault_kind.to_string(), Duration::from_secs(options.sick_seconds)).await;
     let name = format!("after {fault_kind}");
     let mut peak_rate = 0.0;
     let recovery = async {
-        cell_fault.clear(cluster).await?;
+        cell_fault.clear(&fixture.cluster).await?;
         anyhow::Ok(measure_phase(healthy, faulty, &name, phase_duration).await)
     };
 
@@ -157,22 +131,17 @@ async fn run_round(
 
     println!(
         "  requests at cell {}: {baseline_rate:.0}/s before, at most {peak_rate:.0}/s when it came back",
-        faulty.cell
+        fixture.cell
     );
 
     let has_recovered = clock::wait_until(AVAILABILITY_TIMEOUT, async || {
-        let from = clock::now();
-        tokio::time::sleep(Duration::from_secs(1)).await;
-        let stats = faulty.probe_clients.stats_between(from, clock::now());
+        let stats = faulty.measure(Duration::from_secs(1)).await;
         stats.requests > 0 && stats.failed_count() == 0
     })
     .await;
 
-    anyhow::ensure!(has_recovered, "cell {} did not come back after it was {fault_kind}", faulty.cell);
-    let max_p99 = before
-        .p99
-        .mul_f64(1.0 + f64::from(options.tolerance_percent) / 100.0)
-        .max(before.p99 + Duration::from_millis(20));
+    anyhow::ensure!(has_recovered, "cell {} did not come back after it was {fault_kind}", fixture.cell);
+    let max_p99 = p99_limit(before.p99, options.tolerance_percent);
 
     let mut violations = Vec::new();
     if peak_rate > baseline_rate * RETRY_STORM_FACTOR + RETRY_STORM_SLACK_PER_SECOND {
@@ -199,15 +168,12 @@ async fn run_round(
 }
 
 async fn measure_phase(
-    healthy: &CellClients,
-    faulty: &CellClients,
+    healthy: &ProbeClients,
+    faulty: &ProbeClients,
     name: &str,
     duration: Duration,
 ) -> RequestLatencySummary {
-    let started_at = clock::now();
-    tokio::time::sleep(duration).await;
-    let healthy_stats = healthy.probe_clients.stats_between(started_at, clock::now());
-    let faulty_stats = faulty.probe_clients.stats_between(started_at, clock::now());
+    let (healthy_stats, faulty_stats) = join(healthy.measure(duration), faulty.measure(duration)).await;
     println!("  {name:16} well: {healthy_stats}\n  {:16} sick: {faulty_stats}", "");
     healthy_stats
 }
@@ -267,33 +233,25 @@ async fn fetch_request_count(admin_api: &Listener) -> Option<f64> {
 }
 
 /// A cell with a fault. Dropping it resumes paused processes.
-struct CellFault {
-    fault_kind: FaultKind,
-    paused_nodes: Vec<VictimProcess>,
-    killed_nodes: Vec<String>,
+#[derive(Default)]
+struct CellFault<'n> {
+    paused_nodes: Vec<PausedProcess>,
+    killed_nodes: Vec<&'n str>,
     invalid_response_servers: JoinSet<()>,
 }
 
-impl CellFault {
-    async fn inject(cluster: &LocalCluster, nodes: &[ProcessInfo], fault_kind: FaultKind) -> anyhow::Result<Self> {
-        let mut cell_fault = Self {
-            fault_kind,
-            paused_nodes: Vec::new(),
-            killed_nodes: Vec::new(),
-            invalid_response_servers: JoinSet::new(),
-        };
-        let names: Vec<&str> = nodes.iter().map(|process| process.name.as_str()).collect();
+impl<'n> CellFault<'n> {
+    async fn inject(cluster: &LocalCluster, nodes: &'n [ProcessInfo], fault_kind: FaultKind) -> anyhow::Result<Self> {
+        let mut cell_fault = Self::default();
         match fault_kind {
             FaultKind::Hung => {
                 for process in nodes {
-                    let victim = VictimProcess::identify(process)?;
-                    victim.pause()?;
-                    cell_fault.paused_nodes.push(victim);
+                    cell_fault.paused_nodes.push(VictimProcess::identify(process)?.pause()?);
                 }
             }
             FaultKind::Stopped | FaultKind::InvalidResponses => {
-                cell_fault.killed_nodes = names.iter().map(|name| (*name).to_owned()).collect();
-                cluster.kill(&names).await?;
+                cell_fault.killed_nodes = outage::names(nodes);
+                cluster.kill(&cell_fault.killed_nodes).await?;
             }
         }
 
@@ -313,25 +271,8 @@ impl CellFault {
 
     async fn clear(mut self, cluster: &LocalCluster) -> anyhow::Result<()> {
         self.invalid_response_servers.shutdown().await;
-        for victim in std::mem::take(&mut self.paused_nodes) {
-            victim.resume()?;
-        }
-
-        let killed_names: Vec<&str> = self.killed_nodes.iter().map(String::as_str).collect();
-        if !killed_names.is_empty() {
-            cluster.start_all(&killed_names).await?;
-        }
-        cluster.wait_until_ready(RESTART_TIMEOUT, &format!("not ready after being {}", self.fault_kind)).await
-    }
-}
-
-impl Drop for CellFault {
-    fn drop(&mut self) {
-        for victim in &self.paused_nodes {
-            if let Err(error) = victim.resume() {
-                eprintln!("{} could not be resumed: {error}", victim.name);
-            }
-        }
+        self.paused_nodes.clear();
+        outage::restart(cluster, &self.killed_nodes).await
     }
 }
 

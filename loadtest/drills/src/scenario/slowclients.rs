@@ -5,17 +5,16 @@
 //! The slow clients use their own source addresses (127.0.0.2 and up), because a router limits connections per source.
 //! They run on a thread with the lowest priority, so that their own CPU time does not distort the measurement.
 
-use super::{create_neighbour_account, peak_memory::PeakMemoryMonitor, probe_clients::ProbeClients};
+use super::{
+    peak_memory::PeakMemoryMonitor,
+    probe_clients::{ProbeClients, p99_limit},
+    runner::{Fixture, Scenario},
+};
 use crate::{
-    idle_priority::run_at_idle_priority, limits::SLOW_CLIENTS_RESIDENT_BYTES_MAX, service_under_test::ServiceOptions,
+    faults::ClusterOptions, idle_priority::run_at_idle_priority, limits::SLOW_CLIENTS_RESIDENT_BYTES_MAX,
+    service_under_test::ServiceOptions,
 };
-use bulkhead_loadtest::{
-    client::{PayloadSigning, RawRequest, S3Target, Session},
-    clock,
-    closed_loop::join_tasks,
-    machine,
-    workload::ObjectContent,
-};
+use bulkhead_loadtest::{client::RawRequest, clock, closed_loop::join_tasks, load::LoadAccount, machine};
 use clap::Args;
 use http::Method;
 use std::{
@@ -98,27 +97,19 @@ struct ConnectionCounts {
 /// Fails if well-behaved clients see errors or a higher p99, or a process uses too much memory.
 pub async fn run(options: &SlowClientsOptions) -> anyhow::Result<()> {
     machine::raise_open_file_limit(options.loris + options.deaf + 256)?;
-    let service = options.service.connect_or_start().await?;
-    let (target, cell) = service.new_account_target_and_cell("slowclients").await?;
+    let scenario = Scenario::on_any_fleet("slowclients", ClusterOptions::default(), 0);
+    scenario.run(&options.service, async |fixture| run_scenario(fixture, options).await).await
+}
 
-    // Create the neighbouring account before the cell has any load, because the control plane avoids placing new
-    // accounts in busy cells.
-    let (neighbour_target, neighbour_bucket) = create_neighbour_account(&service, &cell).await?;
-    let bucket = super::create_unique_bucket(&target, "slowclients").await?;
-    let mut session = Session::new(target.clone(), PayloadSigning::Unsigned);
-    session
-        .ensure_object(&bucket, LARGE_OBJECT_KEY, 1, ObjectContent::new(LARGE_OBJECT_KEY, 1, LARGE_OBJECT_BYTES))
-        .await
-        .require_ok("writing the object that nobody reads")?;
+async fn run_scenario(fixture: &Fixture, options: &SlowClientsOptions) -> anyhow::Result<()> {
+    let neighbour = fixture.create_neighbour().await?;
+    fixture.account.populate(0..1, LARGE_OBJECT_BYTES, 1, |_| LARGE_OBJECT_KEY.into()).await?;
 
-    let memory_monitor = PeakMemoryMonitor::start(&service.cluster).await?;
-    let probe_clients = ProbeClients::start(&neighbour_target, &neighbour_bucket, options.clients, REQUEST_INTERVAL);
+    let memory_monitor = PeakMemoryMonitor::start(&fixture.cluster).await?;
+    let probe_clients = ProbeClients::start(&neighbour, options.clients, REQUEST_INTERVAL);
     sleep(Duration::from_secs(2)).await;
-
-    let started_at = clock::now();
-    sleep(Duration::from_secs(options.seconds)).await;
-    let before = probe_clients.stats_between(started_at, clock::now());
-    println!("cell {cell}\n  before    {before}\n  memory    {}", memory_monitor.format_peaks());
+    let before = probe_clients.measure(Duration::from_secs(options.seconds)).await;
+    println!("  before    {before}\n  memory    {}", memory_monitor.format_peaks());
 
     let connection_counts = Arc::<ConnectionCounts>::default();
     let (stop_sender, stop_receiver) = oneshot::channel();
@@ -127,8 +118,9 @@ pub async fn run(options: &SlowClientsOptions) -> anyhow::Result<()> {
         let slow_client_counts = (options.loris, options.deaf);
         let ramp_up = Duration::from_secs(options.arrival_seconds);
         let connection_counts = connection_counts.clone();
+        let account = fixture.account.clone();
         run_at_idle_priority("slow clients", move || {
-            run_slow_clients(slow_client_counts, ramp_up, (target, bucket), connection_counts, stop_receiver)
+            run_slow_clients(slow_client_counts, ramp_up, account, connection_counts, stop_receiver)
         })
     });
 
@@ -136,8 +128,7 @@ pub async fn run(options: &SlowClientsOptions) -> anyhow::Result<()> {
     let slow_duration = Duration::from_secs(options.slow_seconds);
     let mut p99s = Vec::new();
     for window_number in 1..=5 {
-        tokio::time::sleep_until((started_at + slow_duration * window_number / 5).into()).await;
-        let stats = probe_clients.stats_between(started_at + slow_duration * (window_number - 1) / 5, clock::now());
+        let stats = probe_clients.measure(slow_duration / 5).await;
         println!(
             "  slow {window_number}/5  {stats}; {} slow connections",
             connection_counts.open.load(Ordering::Relaxed)
@@ -155,18 +146,15 @@ pub async fn run(options: &SlowClientsOptions) -> anyhow::Result<()> {
     join_tasks(slow_clients).await?;
     sleep(Duration::from_secs(2)).await;
 
-    let started_at = clock::now();
-    sleep(Duration::from_secs(options.seconds)).await;
-    let after = probe_clients.stats_between(started_at, clock::now());
+    let after = probe_clients.measure(Duration::from_secs(options.seconds)).await;
     println!("  after     {after}");
     probe_clients.stop().await?;
 
     anyhow::ensure!(during.failed_count() == 0, "{} requests of well-behaved clients failed", during.failed_count());
-    let factor = 1.0 + f64::from(options.tolerance_percent) / 100.0;
     // Use the higher p99 of the phases before and after as the baseline, because the machine's speed changes from
     // minute to minute.
     let baseline_p99 = before.p99.max(after.p99);
-    let max_p99 = baseline_p99.mul_f64(factor).max(baseline_p99 + Duration::from_millis(20));
+    let max_p99 = p99_limit(baseline_p99, options.tolerance_percent);
 
     // Disconnected clients reconnect, so all five windows have the same load. Take their median, so that a brief stall
     // of the machine does not fail the test.
@@ -186,7 +174,7 @@ pub async fn run(options: &SlowClientsOptions) -> anyhow::Result<()> {
 async fn run_slow_clients(
     (slow_senders, non_readers): (usize, usize),
     ramp_up: Duration,
-    (target, bucket): (Arc<S3Target>, String),
+    account: LoadAccount,
     connection_counts: Arc<ConnectionCounts>,
     stop_receiver: oneshot::Receiver<()>,
 ) {
@@ -202,13 +190,12 @@ async fn run_slow_clients(
         };
 
         let source_ip = Ipv4Addr::new(127, 0, 0, u8::try_from(2 + number / CONNECTIONS_PER_SOURCE).unwrap_or(255));
-        let target = target.clone();
-        let bucket = bucket.clone();
+        let account = account.clone();
         let connection_counts = connection_counts.clone();
         let starts_at = started_at + ramp_up.mul_f64(number as f64 / count as f64);
         tasks.spawn(async move {
             tokio::time::sleep_until(starts_at.into()).await;
-            run_slow_client(behaviour, source_ip.into(), target, bucket, connection_counts).await;
+            run_slow_client(behaviour, source_ip.into(), account, connection_counts).await;
         });
     }
 
@@ -219,22 +206,20 @@ async fn run_slow_clients(
 async fn run_slow_client(
     behaviour: SlowBehaviour,
     source_ip: IpAddr,
-    target: Arc<S3Target>,
-    bucket: String,
+    account: LoadAccount,
     connection_counts: Arc<ConnectionCounts>,
 ) {
-    let mut session = Session::new(target.clone(), PayloadSigning::Unsigned);
+    let mut session = account.session();
     loop {
         let request_head = match behaviour {
             SlowBehaviour::SlowHeaders | SlowBehaviour::NeverReads => {
-                session.format_request_head(RawRequest::new(Method::GET, &bucket, LARGE_OBJECT_KEY), None)
+                session.format_request_head(RawRequest::new(Method::GET, &account.bucket, LARGE_OBJECT_KEY), None)
             }
-            SlowBehaviour::SlowBody => {
-                session.format_request_head(RawRequest::new(Method::PUT, &bucket, "never"), Some(SLOW_BODY_BYTES))
-            }
+            SlowBehaviour::SlowBody => session
+                .format_request_head(RawRequest::new(Method::PUT, &account.bucket, "never"), Some(SLOW_BODY_BYTES)),
         };
 
-        match connect(source_ip, target.address()).await {
+        match connect(source_ip, account.target.address()).await {
             Ok(stream) => {
                 let open = connection_counts.open.fetch_add(1, Ordering::Relaxed) + 1;
                 connection_counts.max_open.fetch_max(open, Ordering::Relaxed);

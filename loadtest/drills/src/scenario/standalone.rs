@@ -2,9 +2,9 @@
 //! again without help, and every acknowledged object must survive.
 
 use super::{
-    fault_rounds::RestartStats,
     powercut::format_losses,
-    traffic::{TrafficClients, TrafficProfile, verify::verify_all_keys},
+    runner::run_round,
+    traffic::{TrafficClients, TrafficProfile},
 };
 use crate::{
     faults::StandaloneServer,
@@ -12,7 +12,7 @@ use crate::{
     powercut,
 };
 use anyhow::Context as _;
-use bulkhead_loadtest::{clock, limits::AVAILABILITY_TIMEOUT};
+use bulkhead_loadtest::load::LoadAccount;
 use clap::Args;
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 use std::time::Duration;
@@ -69,26 +69,20 @@ pub async fn run(options: &StandaloneOptions) -> anyhow::Result<()> {
 }
 
 async fn run_rounds(server: &mut StandaloneServer, round_count: u32, rng: &mut StdRng) -> anyhow::Result<()> {
-    let target = server.target()?;
-    let bucket = StandaloneServer::BUCKET;
-    let traffic =
-        TrafficClients::start(&target, bucket, STANDALONE_CLIENT_COUNT, rng.random(), TrafficProfile::MostlySmall);
+    let account = LoadAccount { target: server.target()?, bucket: StandaloneServer::BUCKET.into() };
+    let traffic = TrafficClients::start(&account, STANDALONE_CLIENT_COUNT, rng.random(), TrafficProfile::MostlySmall);
     let mut restart_duration = Duration::ZERO;
 
     for round in 1..=round_count {
-        traffic.wait_for_writes(AVAILABILITY_TIMEOUT).await?;
-        crash_after(server, rng.random_range(Duration::ZERO..FAULT_DELAY_MAX), "under load").await?;
-        if round.is_multiple_of(2) {
-            interrupt_start(server, restart_duration.mul_f64(rng.random())).await?;
-        }
-
-        let started_at = clock::now();
-        restart_duration = server.start().await?;
-        traffic.wait_for_writes(AVAILABILITY_TIMEOUT).await?;
-        let duration = clock::now() - started_at;
-
-        let verify_stats = verify_all_keys(&traffic, &target, bucket).await?;
-        println!("round {round}: {}", RestartStats { duration, verify_stats });
+        let crash = async {
+            crash_after(server, rng.random_range(Duration::ZERO..FAULT_DELAY_MAX), "under load").await?;
+            if round.is_multiple_of(2) {
+                interrupt_start(server, restart_duration.mul_f64(rng.random())).await?;
+            }
+            restart_duration = server.start().await?;
+            Ok(format!("ready after {restart_duration:.1?}"))
+        };
+        run_round(round, &traffic, crash).await?;
     }
 
     traffic.stop().await.map(drop)

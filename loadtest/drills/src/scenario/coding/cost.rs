@@ -1,6 +1,7 @@
 //! Measures the CPU time of erasure coding, and its effect on tenants.
 
-use super::{FAULT_INJECTION_ALLOWED_DURATION, OBJECT_BYTES, Options, PerformanceTargets, PopulatedCell};
+use super::{OBJECT_BYTES, Options, PerformanceTargets, PopulatedCell};
+use crate::limits::FAULT_INJECTION_ALLOWED_DURATION;
 use anyhow::Context as _;
 use bulkhead_loadtest::{
     certify::{CellUnderTest, LargeObjects, prepare_declared_load},
@@ -20,28 +21,21 @@ pub(super) async fn measure_cpu_time(
     populated_cell: &PopulatedCell,
     performance_targets: &mut PerformanceTargets,
 ) -> anyhow::Result<()> {
-    let nodes = populated_cell
-        .cluster
-        .fleet()
-        .cluster()
-        .processes_with_role(ProcessRole::Cell, Some(&populated_cell.tested_cell.cell))
-        .await?;
+    let PopulatedCell { cluster, tested_cell, objects } = populated_cell;
+    let nodes = cluster.fleet().cluster().processes_with_role(ProcessRole::Cell, Some(&tested_cell.cell)).await?;
     let cpu_seconds = || {
         let millis: Option<u64> = nodes.iter().map(|node| Some(machine::process_stats(node.pid?)?.cpu_millis)).sum();
         millis.map(|millis| millis as f64 / 1_000.0).context("a node is not running")
     };
 
-    anyhow::ensure!(
-        populated_cell.tested_cell.erasure_coded_bytes().await? == 0,
-        "coding began before the measurement"
-    );
+    anyhow::ensure!(tested_cell.erasure_coded_bytes().await? == 0, "coding began before the measurement");
     let cpu_seconds_before = cpu_seconds()?;
     let started_at = clock::now();
-    populated_cell.objects.erasure_code(&populated_cell.tested_cell, 0).await?;
+    objects.erasure_code(tested_cell, 0).await?;
 
     let cpu_seconds_used = cpu_seconds()? - cpu_seconds_before;
     let elapsed = (clock::now() - started_at).as_secs_f64();
-    let megabytes = populated_cell.objects.total_bytes() as f64 / 1e6;
+    let megabytes = objects.total_bytes() as f64 / 1e6;
     println!("       coded {megabytes:.0} MB in {elapsed:.1} s, with {cpu_seconds_used:.2} s of CPU time");
 
     let mb_per_cpu_second = megabytes / cpu_seconds_used;

@@ -12,7 +12,6 @@ use anyhow::Context as _;
 use bulkhead_loadtest::{
     certify::{CellUnderTest, LargeObjects, Node, SLOW_DOWN_ERROR},
     compare::RateRatio,
-    fleet::binaries_dir,
     report::format_size,
 };
 use bulkhead_model::{
@@ -29,7 +28,6 @@ const MIB: u64 = 1 << 20;
 const OBJECT_BYTES: u64 = 8 * MIB;
 /// The extent size. It is small, so that even a short run fills several extents on each disk.
 const EXTENT_BYTES: u64 = 16 * MIB;
-const FAULT_INJECTION_ALLOWED_DURATION: Duration = Duration::from_secs(12 * 60 * 60);
 /// The minimum GET rates of erasure-coded data with all AZs up and with one AZ down, relative to a healthy replicated
 /// cell.
 const HEALTHY_READ_RATIO_MIN: f64 = 0.9;
@@ -77,14 +75,8 @@ impl PopulatedCell {
             }
         };
 
-        let cluster = PrivateCluster::start_with_modified_blueprint(
-            &binaries_dir()?,
-            ClusterOptions::default(),
-            configure_blueprint,
-        )
-        .await?;
-        let tested_cell = CellUnderTest::connect_local(cluster.fleet().cluster(), &"c1".parse()?).await?;
-        tested_cell.allow_faults(FAULT_INJECTION_ALLOWED_DURATION).await?;
+        let (cluster, tested_cell) =
+            PrivateCluster::start_with_tested_cell(ClusterOptions::default(), configure_blueprint).await?;
 
         let objects = LargeObjects::write(&tested_cell, options.objects, OBJECT_BYTES).await?;
         tested_cell.wait_until_healthy().await?;

@@ -4,7 +4,6 @@ use crate::faults::{ClusterOptions, PrivateCluster};
 use bulkhead_loadtest::{
     certify::{CellUnderTest, Node},
     clock,
-    fleet::binaries_dir,
     report::format_size,
 };
 use bulkhead_model::{
@@ -24,7 +23,6 @@ pub(super) const LATENCY_OBJECTIVE_MS: u64 = 1_000;
 /// of the time.
 const PUTS_PER_SECOND_PER_DISK: u64 = 2;
 const GETS_PER_SECOND_PER_DISK: u64 = 15;
-const FAULT_INJECTION_ALLOWED_DURATION: Duration = Duration::from_secs(12 * 60 * 60);
 
 pub(super) fn setup_description() -> String {
     let rate = format_size(DISK_BYTES_PER_SECOND);
@@ -46,13 +44,8 @@ pub(super) struct ThrottledCell {
 impl ThrottledCell {
     /// Starts the cell. Its disks run at full speed until [`Self::reset_faults_and_throttle`] is called.
     pub async fn start(disks_per_node: u32) -> anyhow::Result<Self> {
-        let options = ClusterOptions { small_logs_and_extents: true, ..ClusterOptions::default() };
-        let cluster = PrivateCluster::start_with_modified_blueprint(&binaries_dir()?, options, |blueprint| {
-            configure_blueprint(blueprint, disks_per_node)
-        })
-        .await?;
-        let tested_cell = CellUnderTest::connect_local(cluster.fleet().cluster(), &"c1".parse()?).await?;
-        tested_cell.allow_faults(FAULT_INJECTION_ALLOWED_DURATION).await?;
+        let configure = |blueprint: &mut Blueprint| configure_blueprint(blueprint, disks_per_node);
+        let (cluster, tested_cell) = PrivateCluster::start_with_tested_cell(ClusterOptions::small(), configure).await?;
         Ok(Self { tested_cell, disks_per_node, _cluster: cluster })
     }
 

@@ -5,12 +5,12 @@ use super::{cluster_options, create_notification_queues, new_session, parse_uplo
 use crate::{
     faults::PrivateCluster,
     limits::BENCH_VISIBILITY_TIMEOUT_SECONDS,
-    scenario::fixture::ScenarioFixture,
+    scenario::runner::{Fixture, Scenario},
     service_under_test::{ServiceOptions, ServiceUnderTest},
 };
 use anyhow::{Context as _, ensure};
 use bulkhead_loadtest::{
-    client::PutRequest,
+    client::{PutRequest, QueueMessage, Session},
     clock,
     compare::{self, BenchmarkCase, ComparedService, RateRatio, WindowOptions, WindowResult},
     latency::LatencyHistogram,
@@ -71,7 +71,7 @@ enum Part {
 /// queue.
 struct EventsBenchmark<'b> {
     options: &'b Options,
-    fixture: &'b ScenarioFixture,
+    fixture: &'b Fixture,
     window_options: WindowOptions,
     without_notifications: ComparedService,
     with_notifications: ComparedService,
@@ -84,18 +84,17 @@ struct EventsBenchmark<'b> {
 /// Fails if a request fails for a reason other than overload, or messages are missing. Slow results are not errors.
 pub async fn run(options: &Options) -> anyhow::Result<()> {
     for part in &options.parts {
-        let mut fixture = ScenarioFixture::start(&options.service, cluster_options(), "events-bench", 0, 0).await?;
-        fixture.run_with_diagnostics(async |fixture| measure(options, fixture, *part).await).await?;
+        let scenario = Scenario::new("events-bench", cluster_options(), 0).requiring_bytes(0);
+        scenario.run(&options.service, async |fixture| measure(options, fixture, *part).await).await?;
     }
     Ok(())
 }
 
-async fn measure(options: &Options, fixture: &ScenarioFixture, part: Part) -> anyhow::Result<()> {
+async fn measure(options: &Options, fixture: &Fixture, part: Part) -> anyhow::Result<()> {
     let [queue_url] = create_notification_queues(fixture, [""]).await?;
-    let plain_account = LoadAccount::with_new_bucket(&fixture.target, "plain").await?;
+    let plain_account = LoadAccount::with_new_bucket(&fixture.account.target, "plain").await?;
     let without_notifications = compared_service("without a notification", &fixture.service, plain_account).await?;
-    let account = LoadAccount { target: fixture.target.clone(), bucket: fixture.bucket.clone() };
-    let with_notifications = compared_service("with a notification", &fixture.service, account).await?;
+    let with_notifications = compared_service("with a notification", &fixture.service, fixture.account.clone()).await?;
     let window_duration = Duration::from_secs(options.seconds);
     let window_options = WindowOptions {
         duration: window_duration,
@@ -126,6 +125,20 @@ impl EventsBenchmark<'_> {
         usize::from(self.options.clients) * client_multiplier
     }
 
+    async fn receive(&self, session: &mut Session, wait_seconds: u32) -> anyhow::Result<Vec<QueueMessage>> {
+        let receive =
+            async || session.receive_messages(&self.queue_url, wait_seconds, BENCH_VISIBILITY_TIMEOUT_SECONDS).await;
+        retry("receiving messages", receive).await
+    }
+
+    async fn delete(&self, session: &mut Session, messages: &[QueueMessage]) -> anyhow::Result<usize> {
+        retry("deleting messages", async || session.delete_messages(&self.queue_url, messages).await).await
+    }
+
+    async fn queue_depth(&self) -> anyhow::Result<usize> {
+        queue_depth(&mut new_session(&self.fixture.account.target), &self.queue_url).await
+    }
+
     async fn measure_cpu(&self) -> anyhow::Result<()> {
         // The builds are compared first, while both fleets are equally empty.
         if let Some(previous_binaries_dir) = &self.options.previous {
@@ -138,7 +151,7 @@ impl EventsBenchmark<'_> {
         }
 
         let uploads = self.compare_cpu([&self.with_notifications, &self.without_notifications]).await?;
-        let events = queue_depth(&mut new_session(&self.fixture.target), &self.queue_url).await?;
+        let events = self.queue_depth().await?;
         ensure!(events as u64 >= uploads, "{uploads} uploads produced only {events} events");
         Ok(())
     }
@@ -197,7 +210,7 @@ impl EventsBenchmark<'_> {
             measurement_pairs
                 .push((deleted_count as f64 / (clock::now() - started_at).as_secs_f64(), highest_put_rate));
 
-            let remaining = queue_depth(&mut new_session(&self.fixture.target), &self.queue_url).await?;
+            let remaining = self.queue_depth().await?;
             ensure!(remaining == 0, "the consumers received nothing more, but {remaining} messages are left");
         }
 
@@ -206,24 +219,22 @@ impl EventsBenchmark<'_> {
 
     /// Receives and deletes batches until no message is visible. Returns the number of deleted messages.
     async fn drain_queue(&self) -> anyhow::Result<usize> {
-        let mut session = new_session(&self.fixture.target);
+        let mut session = new_session(&self.fixture.account.target);
         let mut total = 0;
         loop {
-            let receive = async || session.receive_messages(&self.queue_url, 0, BENCH_VISIBILITY_TIMEOUT_SECONDS).await;
-            let messages = retry("receiving messages", receive).await?;
+            let messages = self.receive(&mut session, 0).await?;
             if messages.is_empty() {
                 return Ok(total);
             }
-            total +=
-                retry("deleting messages", async || session.delete_messages(&self.queue_url, &messages).await).await?;
+            total += self.delete(&mut session, &messages).await?;
         }
     }
 
     /// Measures the time from the acknowledgement of a PUT until a long poll returns its event. If the event arrives
     /// before the acknowledgement, the latency counts as zero.
     async fn measure_latency(&self, load_description: &str) -> anyhow::Result<()> {
-        let mut uploader = new_session(&self.fixture.target);
-        let mut consumer = new_session(&self.fixture.target);
+        let mut uploader = new_session(&self.fixture.account.target);
+        let mut consumer = new_session(&self.fixture.account.target);
         let mut latencies = LatencyHistogram::default();
         let mut rng = StdRng::seed_from_u64(0);
         for number in 0..self.options.samples {
@@ -232,18 +243,11 @@ impl EventsBenchmark<'_> {
                 // Pause, so that the consumer's long poll starts before the upload. The pause varies so that uploads do
                 // not synchronise with the node's timers.
                 tokio::time::sleep(Duration::from_millis(rng.random_range(10..20))).await;
-                let put = PutRequest::with_generated_content(&self.fixture.bucket, &key, 1, OBJECT_BYTES);
+                let put = PutRequest::with_generated_content(&self.fixture.account.bucket, &key, 1, OBJECT_BYTES);
                 retry("uploading", async || uploader.put(&put).await).await.map(|_| clock::now())
             };
 
-            let receive = async {
-                let poll = async || {
-                    consumer
-                        .receive_messages(&self.queue_url, LONG_POLL_SECONDS, BENCH_VISIBILITY_TIMEOUT_SECONDS)
-                        .await
-                };
-                retry("receiving messages", poll).await.map(|messages| (messages, clock::now()))
-            };
+            let receive = async { Ok((self.receive(&mut consumer, LONG_POLL_SECONDS).await?, clock::now())) };
 
             let (acknowledged_at, (messages, received_at)) = futures::future::try_join(upload, receive).await?;
             let events = parse_upload_events(&messages)?;
@@ -253,7 +257,7 @@ impl EventsBenchmark<'_> {
             );
 
             latencies.record(received_at.saturating_duration_since(acknowledged_at));
-            retry("deleting messages", async || consumer.delete_messages(&self.queue_url, &messages).await).await?;
+            self.delete(&mut consumer, &messages).await?;
         }
 
         let [p50, p99, max] = [0.5, 0.99, 1.0].map(|quantile| latencies.quantile_ms(quantile));
@@ -270,7 +274,7 @@ impl EventsBenchmark<'_> {
         let body = "x".repeat(MESSAGE_BYTES);
         let batches_per_step = (self.options.messages as usize).div_ceil(BACKLOG_GROWTH_STEPS * MESSAGE_BATCH_SIZE);
         let send = async |client: usize, should_consume: bool| {
-            let mut session = new_session(&self.fixture.target);
+            let mut session = new_session(&self.fixture.account.target);
             for _ in (client..batches_per_step).step_by(clients) {
                 let sent_count =
                     retry("sending messages", async || session.send_messages(&self.queue_url, &body).await).await?;
@@ -280,14 +284,8 @@ impl EventsBenchmark<'_> {
                 );
 
                 if should_consume {
-                    let poll = async || {
-                        session
-                            .receive_messages(&self.queue_url, LONG_POLL_SECONDS, BENCH_VISIBILITY_TIMEOUT_SECONDS)
-                            .await
-                    };
-                    let messages = retry("receiving messages", poll).await?;
-                    retry("deleting messages", async || session.delete_messages(&self.queue_url, &messages).await)
-                        .await?;
+                    let messages = self.receive(&mut session, LONG_POLL_SECONDS).await?;
+                    self.delete(&mut session, &messages).await?;
                 }
             }
 
@@ -306,7 +304,7 @@ impl EventsBenchmark<'_> {
                 try_join_all((0..clients).map(|client| send(client, false))).await?;
             }
 
-            let queue_depth = queue_depth(&mut new_session(&self.fixture.target), &self.queue_url).await?;
+            let queue_depth = self.queue_depth().await?;
             let sent_count = step * batches_per_step * MESSAGE_BATCH_SIZE;
             ensure!(queue_depth >= sent_count, "the queue has only {queue_depth} of {sent_count} messages");
             print!("{queue_depth:>8} messages after {:>3} s:", (clock::now() - started_at).as_secs());

@@ -9,11 +9,11 @@ use super::{
     queue_depth, retry,
 };
 use crate::{
-    faults::VictimProcess,
+    faults::{Victims, outage},
     limits::{
         CONSUMERS_PER_QUEUE, EVENTS_MOVE_TIMEOUT, OBJECT_OPERATION_TIMEOUT, STATUS_POLL_INTERVAL, UPLOAD_PAUSE_MAX,
     },
-    scenario::fixture::ScenarioFixture,
+    scenario::runner::{Fixture, Scenario},
     service_under_test::ServiceOptions,
 };
 use anyhow::{Context as _, ensure};
@@ -22,7 +22,7 @@ use bulkhead_loadtest::{
     client::{ListQuery, PutRequest},
     clock,
     fleet::ProcessRole,
-    limits::{POLL_INTERVAL, RESTART_TIMEOUT},
+    limits::POLL_INTERVAL,
 };
 use bulkhead_model::CellId;
 use clap::{Args, value_parser};
@@ -49,35 +49,27 @@ pub struct Options {
 
 #[derive(Debug, Clone, Copy)]
 enum Fault {
-    Kill(ServersToKill),
+    Kill(Victims),
     KillConsumers,
     Move,
 }
 
-#[derive(Debug, Clone, Copy)]
-enum ServersToKill {
-    Follower,
-    Leader,
-    AllNodes,
-    Routers,
-}
-
 /// The faults to inject, spread evenly over the uploads.
 const FAULTS: [Fault; 9] = [
-    Fault::Kill(ServersToKill::Follower),
-    Fault::Kill(ServersToKill::Leader),
-    Fault::Kill(ServersToKill::Routers),
+    Fault::Kill(Victims::Follower),
+    Fault::Kill(Victims::Leader),
+    Fault::Kill(Victims::Routers),
     Fault::KillConsumers,
     Fault::Move,
-    Fault::Kill(ServersToKill::Leader),
+    Fault::Kill(Victims::Leader),
     Fault::KillConsumers,
-    Fault::Kill(ServersToKill::Routers),
-    Fault::Kill(ServersToKill::AllNodes),
+    Fault::Kill(Victims::Routers),
+    Fault::Kill(Victims::AllNodes),
 ];
 
 struct TestRun<'r> {
     options: &'r Options,
-    fixture: &'r ScenarioFixture,
+    fixture: &'r Fixture,
     ledger: Arc<Mutex<EventLedger>>,
     upload_attempts: Cell<u64>,
     /// The number of upload attempts when the account move started. `None` if no move is in progress.
@@ -92,12 +84,11 @@ struct TestRun<'r> {
 pub async fn run(options: &Options) -> anyhow::Result<()> {
     // Both cells store three copies of each upload, in their logs and indexes.
     let required_disk_bytes = u64::from(options.uploads) * (24 << 10);
-    let mut fixture =
-        ScenarioFixture::start(&options.service, cluster_options(), "events", 0, required_disk_bytes).await?;
-    fixture.run_with_diagnostics(async |fixture| run_test(options, fixture).await).await
+    let scenario = Scenario::new("events", cluster_options(), 0).requiring_bytes(required_disk_bytes);
+    scenario.run(&options.service, async |fixture| run_test(options, fixture).await).await
 }
 
-async fn run_test(options: &Options, fixture: &ScenarioFixture) -> anyhow::Result<()> {
+async fn run_test(options: &Options, fixture: &Fixture) -> anyhow::Result<()> {
     let [immediate_queue_url, backlog_queue_url] =
         create_notification_queues(fixture, [CONSUMED_IMMEDIATELY_PREFIX, BACKLOG_PREFIX]).await?;
     let test_run = TestRun {
@@ -118,8 +109,8 @@ async fn run_test(options: &Options, fixture: &ScenarioFixture) -> anyhow::Resul
     test_run.wait_until_empty(&immediate_queue_url).await?;
     consumers.kill().await?;
 
-    let mut session = new_session(&fixture.target);
-    let query = ListQuery { bucket: &fixture.bucket, ..ListQuery::default() };
+    let mut session = new_session(&fixture.account.target);
+    let query = ListQuery { bucket: &fixture.account.bucket, ..ListQuery::default() };
     let listed_objects = retry("listing the bucket", async || session.list_all(&query).await).await?.objects;
     let stored_objects: BTreeSet<_> =
         listed_objects.into_iter().map(|object| (object.key, object.etag.replace('"', ""))).collect();
@@ -145,7 +136,7 @@ async fn run_test(options: &Options, fixture: &ScenarioFixture) -> anyhow::Resul
 
 impl TestRun<'_> {
     async fn upload_until_finished(&self) -> anyhow::Result<()> {
-        let mut session = new_session(&self.fixture.target);
+        let mut session = new_session(&self.fixture.account.target);
         while !self.is_finished.get() {
             if let Some(pause) = self.upload_pause() {
                 tokio::time::sleep(pause).await;
@@ -158,7 +149,8 @@ impl TestRun<'_> {
             );
             // A few objects are too large for the index, and are stored as chunks.
             let bytes = if number.is_multiple_of(99) { 32 << 10 } else { 1 << 10 };
-            let outcome = session.put(&PutRequest::with_generated_content(&self.fixture.bucket, &key, 1, bytes)).await;
+            let outcome =
+                session.put(&PutRequest::with_generated_content(&self.fixture.account.bucket, &key, 1, bytes)).await;
 
             if let Some(failure) = outcome.failure_label().filter(|_| is_transient(&outcome)) {
                 *self.ledger.lock().upload_failures.entry(failure).or_default() += 1;
@@ -183,8 +175,9 @@ impl TestRun<'_> {
     }
 
     fn start_consumers(&self, consumers: &mut Consumers, queue_url: &str) -> anyhow::Result<()> {
-        (0..CONSUMERS_PER_QUEUE)
-            .try_for_each(|_| consumers.start(&self.fixture.target, &["--queue", queue_url], self.ledger.clone()))
+        (0..CONSUMERS_PER_QUEUE).try_for_each(|_| {
+            consumers.start(&self.fixture.account.target, &["--queue", queue_url], self.ledger.clone())
+        })
     }
 
     async fn inject_faults(&self, consumers: &mut Consumers, queue_url: &str) -> anyhow::Result<()> {
@@ -246,7 +239,7 @@ impl TestRun<'_> {
     }
 
     async fn wait_until_empty(&self, queue_url: &str) -> anyhow::Result<()> {
-        let mut session = new_session(&self.fixture.target);
+        let mut session = new_session(&self.fixture.account.target);
         let mut min_depth = usize::MAX;
         let mut last_progress_at = clock::now();
         loop {
@@ -263,31 +256,17 @@ impl TestRun<'_> {
         }
     }
 
-    async fn kill_servers(&self, servers: ServersToKill, cell: &CellId) -> anyhow::Result<String> {
+    async fn kill_servers(&self, servers: Victims, cell: &CellId) -> anyhow::Result<String> {
         let cluster = &self.fixture.cluster;
-        let nodes = cluster.processes_with_role(ProcessRole::Cell, Some(cell)).await?;
-        let leader = cluster.wait_for_leader(cell, RESTART_TIMEOUT).await?;
-        let (description, processes) = match servers {
-            ServersToKill::Follower => {
-                ("a follower", nodes.into_iter().filter(|process| process.name != leader.name).take(1).collect())
-            }
-            ServersToKill::Leader => ("the leader", vec![leader]),
-            ServersToKill::AllNodes => ("all nodes", nodes),
-            ServersToKill::Routers => ("the routers", cluster.processes_with_role(ProcessRole::Router, None).await?),
-        };
-
-        let victims = processes.iter().map(VictimProcess::identify).collect::<Result<Vec<_>, _>>()?;
-        let names: Vec<&str> = processes.iter().map(|process| process.name.as_str()).collect();
-        ensure!(!names.is_empty(), "the fleet has no such process");
-        cluster.kill(&names).await?;
-        try_join_all(victims.iter().map(|victim| victim.wait_for_exit(RESTART_TIMEOUT))).await?;
-        if matches!(servers, ServersToKill::Follower | ServersToKill::Leader) {
+        let processes = servers.find(cluster, cell).await?;
+        outage::kill(cluster, &processes).await?;
+        if servers.is_one_node() {
             self.wait_for_progress().await?;
         }
 
-        cluster.start_all(&names).await?;
-        cluster.wait_until_ready(RESTART_TIMEOUT, "not ready after the restart").await?;
-        Ok(format!("killed {description} ({})", names.join(", ")))
+        let names = outage::names(&processes);
+        outage::restart(cluster, &names).await?;
+        Ok(format!("killed {servers} ({})", names.join(", ")))
     }
 
     /// Kills and restarts the consumers. In between, starts one consumer that never deletes messages, and kills it once
@@ -296,7 +275,7 @@ impl TestRun<'_> {
     async fn kill_consumers(&self, consumers: &mut Consumers, queue_url: &str) -> anyhow::Result<String> {
         consumers.kill().await?;
         let separate_ledger = Arc::<Mutex<EventLedger>>::default();
-        consumers.start(&self.fixture.target, &["--queue", queue_url, "--keep"], separate_ledger.clone())?;
+        consumers.start(&self.fixture.account.target, &["--queue", queue_url, "--keep"], separate_ledger.clone())?;
 
         let unprocessed_count = || separate_ledger.lock().events.difference(&self.ledger.lock().events).count();
         ensure!(
@@ -313,7 +292,7 @@ impl TestRun<'_> {
 
     /// Moves the account out of `cell`, and sets `cell` to the destination.
     async fn move_account(&self, cell: &mut CellId) -> anyhow::Result<String> {
-        let ScenarioFixture { cluster, account, .. } = self.fixture;
+        let Fixture { cluster, account_id, .. } = self.fixture;
         let started_at = clock::now();
         let nodes = cluster.processes_with_role(ProcessRole::Cell, None).await?;
         let target_cell = nodes
@@ -322,7 +301,7 @@ impl TestRun<'_> {
             .find(|other| *other != *cell)
             .context("no second cell")?;
 
-        cluster.run_cli(&["account", "move", &account.to_string(), "--to", target_cell.as_str(), "--wait=0"]).await?;
+        self.fixture.account_command(&["move"], &["--to", target_cell.as_str(), "--wait=0"]).await?;
         self.attempts_at_move_start.set(Some(self.upload_attempts.get()));
         loop {
             let move_overview: MoveOverview =
@@ -330,7 +309,7 @@ impl TestRun<'_> {
             let account_move = move_overview
                 .moves
                 .into_iter()
-                .find(|entry| entry.account_id == *account)
+                .find(|entry| entry.account_id == *account_id)
                 .context("the move is not listed")?;
 
             let elapsed = clock::now() - started_at;

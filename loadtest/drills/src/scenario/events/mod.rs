@@ -5,7 +5,7 @@ pub mod consumer;
 pub mod faults;
 mod ledger;
 
-use super::fixture::ScenarioFixture;
+use super::runner::Fixture;
 use crate::{faults::ClusterOptions, limits::OBJECT_OPERATION_TIMEOUT};
 use anyhow::Context as _;
 use bulkhead_loadtest::{
@@ -29,10 +29,10 @@ fn new_session(target: &Arc<S3Target>) -> Session {
 /// Creates an SQS queue for each key prefix, and configures the fixture's bucket to notify it. Returns the URLs of the
 /// queues.
 async fn create_notification_queues<const N: usize>(
-    fixture: &ScenarioFixture,
+    fixture: &Fixture,
     prefixes: [&str; N],
 ) -> anyhow::Result<[String; N]> {
-    let mut session = new_session(&fixture.target);
+    let mut session = new_session(&fixture.account.target);
     let mut queue_urls = prefixes.map(|_| String::new());
     let mut queue_arns_by_prefix = Vec::new();
     for (prefix, queue_url) in prefixes.into_iter().zip(&mut queue_urls) {
@@ -45,7 +45,7 @@ async fn create_notification_queues<const N: usize>(
     }
 
     retry("configuring notifications", async || {
-        session.configure_notifications(&fixture.bucket, &queue_arns_by_prefix).await
+        session.configure_notifications(&fixture.account.bucket, &queue_arns_by_prefix).await
     })
     .await?;
     Ok(queue_urls)

@@ -1,12 +1,13 @@
 //! Checks that a cell accepts exactly the number of objects and bytes that its blueprint declares, even from concurrent
 //! clients.
 
-use super::{expect_rejected_as_full, write_until_full};
-use crate::{
-    faults::CapacityLimits,
-    scenario::{fixture::ScenarioFixture, objects::ObjectSet},
+use super::Filler;
+use crate::{faults::CapacityLimits, scenario::objects::ObjectSet};
+use anyhow::ensure;
+use bulkhead_loadtest::{
+    client::{Outcome, Rejection},
+    load::{LoadAccount, Request},
 };
-use bulkhead_loadtest::client::Rejection;
 
 const SMALL_OBJECT_BYTES: u64 = 1_000;
 /// Not a divisor of the byte limit, so that some capacity remains after the last large object.
@@ -16,9 +17,9 @@ fn is_storage_full_error(rejection: &Rejection) -> bool {
     rejection.status == 507 && rejection.code == "InsufficientStorage"
 }
 
-pub async fn run(fixture: &mut ScenarioFixture, limits: CapacityLimits) -> anyhow::Result<()> {
-    test_object_limit(fixture, limits).await?;
-    test_byte_limit(fixture, limits).await?;
+pub async fn run(account: &LoadAccount, limits: CapacityLimits) -> anyhow::Result<()> {
+    test_object_limit(account, limits).await?;
+    test_byte_limit(account, limits).await?;
     println!(
         "fill passed: maxima of {} objects and {} bytes, each met exactly by concurrent clients",
         limits.objects, limits.bytes
@@ -26,53 +27,35 @@ pub async fn run(fixture: &mut ScenarioFixture, limits: CapacityLimits) -> anyho
     Ok(())
 }
 
-async fn test_object_limit(fixture: &mut ScenarioFixture, limits: CapacityLimits) -> anyhow::Result<()> {
-    let bucket_location = fixture.bucket_location();
-    let (mut objects, rejections) =
-        write_until_full(bucket_location, "small", |_| SMALL_OBJECT_BYTES, is_storage_full_error).await?;
-    println!("objects: {} acknowledged, then refused:{rejections}", objects.length_by_key.len());
-    anyhow::ensure!(
-        objects.length_by_key.len() as u64 == limits.objects,
-        "{} objects were accepted, the maximum is {}",
-        objects.length_by_key.len(),
-        limits.objects
-    );
+async fn test_object_limit(account: &LoadAccount, limits: CapacityLimits) -> anyhow::Result<()> {
+    let mut objects = ObjectSet::new(account);
+    let filler = Filler::new(is_storage_full_error);
+    let accepted = filler.write_until_full(&mut objects, "small", |_| SMALL_OBJECT_BYTES).await?;
+    println!("objects: {accepted} acknowledged, then refused:{filler}");
+    ensure!(accepted == limits.objects, "{accepted} objects were accepted, the maximum is {}", limits.objects);
 
     // Existing objects can be overwritten and read.
-    let overwrite_lengths = vec![SMALL_OBJECT_BYTES; 3];
-    let first_keys: Vec<_> = objects.length_by_key.keys().take(overwrite_lengths.len()).cloned().collect();
-    anyhow::ensure!(
-        first_keys.iter().zip(0..).all(|(key, index)| *key == format!("small/{index:06}")),
-        "the first keys are taken"
-    );
+    let has_first_keys = objects.length_by_key.keys().zip(0..3).all(|(key, index)| *key == format!("small/{index:06}"));
+    ensure!(has_first_keys, "the first keys are taken");
+    objects.write("small", &[SMALL_OBJECT_BYTES; 3]).await?;
+    objects.verify().await?;
 
-    objects.write(bucket_location, "small", &overwrite_lengths).await?;
-    objects.read_and_verify(bucket_location).await?;
     // Each deleted object frees capacity for a new one.
-    let keys_to_delete: Vec<_> =
-        objects.length_by_key.iter().skip(5).take(10).map(|(key, length)| (key.clone(), *length)).collect();
-    objects.delete(bucket_location, &keys_to_delete).await?;
+    let keys_to_delete: Vec<_> = objects.keys_and_lengths().into_iter().skip(5).take(10).collect();
+    let deleted = objects.delete(&keys_to_delete).await?.objects;
+    let accepted = filler.write_until_full(&mut objects, "more", |_| SMALL_OBJECT_BYTES).await?;
+    ensure!(accepted == deleted, "{accepted} objects were accepted after {deleted} deletions");
 
-    let (new_objects, _) =
-        write_until_full(bucket_location, "more", |_| SMALL_OBJECT_BYTES, is_storage_full_error).await?;
-    anyhow::ensure!(
-        new_objects.length_by_key.len() == keys_to_delete.len(),
-        "{} objects were accepted after {} deletions",
-        new_objects.length_by_key.len(),
-        keys_to_delete.len()
-    );
-
-    objects.length_by_key.extend(new_objects.length_by_key);
-    objects.read_and_verify(bucket_location).await?;
-    delete_all(fixture, &mut objects).await
+    objects.verify().await?;
+    objects.delete(&objects.keys_and_lengths()).await.map(drop)
 }
 
-async fn test_byte_limit(fixture: &mut ScenarioFixture, limits: CapacityLimits) -> anyhow::Result<()> {
-    let bucket_location = fixture.bucket_location();
-    let (mut objects, rejections) =
-        write_until_full(bucket_location, "large", |_| LARGE_OBJECT_BYTES, is_storage_full_error).await?;
-    let accepted_bytes: u64 = objects.length_by_key.values().sum();
-    println!("bytes: {accepted_bytes} of {} acknowledged, then refused:{rejections}", limits.bytes);
+async fn test_byte_limit(account: &LoadAccount, limits: CapacityLimits) -> anyhow::Result<()> {
+    let mut objects = ObjectSet::new(account);
+    let filler = Filler::new(is_storage_full_error);
+    let accepted_bytes =
+        filler.write_until_full(&mut objects, "large", |_| LARGE_OBJECT_BYTES).await? * LARGE_OBJECT_BYTES;
+    println!("bytes: {accepted_bytes} of {} acknowledged, then refused:{filler}", limits.bytes);
 
     let remaining_bytes =
         limits.bytes.checked_sub(accepted_bytes).filter(|remaining_bytes| *remaining_bytes < LARGE_OBJECT_BYTES);
@@ -81,22 +64,25 @@ async fn test_byte_limit(fixture: &mut ScenarioFixture, limits: CapacityLimits) 
     };
 
     // The limit is exact to the byte.
-    expect_rejected_as_full(bucket_location, "one-too-many", remaining_bytes + 1, is_storage_full_error).await?;
-    objects.write(bucket_location, "rest", &[remaining_bytes]).await?;
-    expect_rejected_as_full(bucket_location, "one-more", 1, is_storage_full_error).await?;
-    objects.read_and_verify(bucket_location).await?;
+    expect_rejected_as_full(account, "one-too-many", remaining_bytes + 1).await?;
+    objects.write("rest", &[remaining_bytes]).await?;
+    expect_rejected_as_full(account, "one-more", 1).await?;
+    objects.verify().await?;
 
     // The capacity of deleted objects is available immediately.
-    let keys_to_delete: Vec<_> =
-        objects.length_by_key.iter().take(2).map(|(key, length)| (key.clone(), *length)).collect();
-    objects.delete(bucket_location, &keys_to_delete).await?;
-    objects.write(bucket_location, "new", &[keys_to_delete[0].1, keys_to_delete[1].1]).await?;
-    expect_rejected_as_full(bucket_location, "one-more", 1, is_storage_full_error).await?;
-    objects.read_and_verify(bucket_location).await?;
-    delete_all(fixture, &mut objects).await
+    let keys_to_delete: Vec<_> = objects.keys_and_lengths().into_iter().take(2).collect();
+    objects.delete(&keys_to_delete).await?;
+    objects.write("new", &[keys_to_delete[0].1, keys_to_delete[1].1]).await?;
+    expect_rejected_as_full(account, "one-more", 1).await?;
+    objects.verify().await?;
+    objects.delete(&objects.keys_and_lengths()).await.map(drop)
 }
 
-async fn delete_all(fixture: &ScenarioFixture, objects: &mut ObjectSet) -> anyhow::Result<()> {
-    let keys: Vec<_> = objects.length_by_key.iter().map(|(key, length)| (key.clone(), *length)).collect();
-    objects.delete(fixture.bucket_location(), &keys).await.map(|_| ())
+/// Sends a single write, and fails unless it is rejected as full.
+async fn expect_rejected_as_full(account: &LoadAccount, key: &str, bytes: u64) -> anyhow::Result<()> {
+    match account.client().send(&Request::Put { key: key.to_owned(), bytes }).await {
+        Outcome::Rejected(rejection) if is_storage_full_error(&rejection) => Ok(()),
+        Outcome::Ok(_) => anyhow::bail!("{key}: {bytes} bytes were accepted beyond the maximum"),
+        other => other.require_ok(key).map(drop),
+    }
 }

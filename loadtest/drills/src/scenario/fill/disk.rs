@@ -2,19 +2,17 @@
 //! rejected with a clear message, and reads and deletes must work. After most objects are deleted, writes must resume
 //! without an operator.
 
-use super::{RejectionCounts, write_unless_full, write_until_full};
+use super::Filler;
 use crate::{
     limits::{CONSECUTIVE_WRITES_TO_CONFIRM_STATE, SPACE_RECLAIM_TIMEOUT, STATUS_POLL_INTERVAL},
-    scenario::{
-        fixture::{ScenarioFixture, node_reports},
-        objects::{ObjectSet, put},
-    },
+    scenario::{objects::ObjectSet, redundancy::node_reports, runner::Fixture},
 };
 use anyhow::Context;
 use bulkhead_api::CellStorage;
 use bulkhead_loadtest::{
-    client::{Outcome, PayloadSigning, Rejection, Session},
+    client::{Outcome, Rejection},
     clock,
+    load::Request,
 };
 use std::{collections::BTreeMap, time::Duration};
 
@@ -28,38 +26,34 @@ fn is_storage_full_error(rejection: &Rejection) -> bool {
     rejection.status == 503 && rejection.code == "SlowDown" && rejection.message.contains("full")
 }
 
-pub async fn run(fixture: &mut ScenarioFixture) -> anyhow::Result<()> {
+pub async fn run(fixture: &mut Fixture) -> anyhow::Result<()> {
     let initial_pids = node_pids(fixture).await?;
-    let (mut objects, rejections) =
-        write_until_full(fixture.bucket_location(), "large", large_object_length, is_storage_full_error).await?;
+    let mut objects = ObjectSet::new(&fixture.account);
+    let filler = Filler::new(is_storage_full_error);
+    let accepted = filler.write_until_full(&mut objects, "large", large_object_length).await?;
     let bytes: u64 = objects.length_by_key.values().sum();
-    println!(
-        "disk: {} objects ({} MiB) acknowledged, then refused:{rejections}",
-        objects.length_by_key.len(),
-        bytes / MIB
-    );
+    println!("disk: {accepted} objects ({} MiB) acknowledged, then refused:{filler}", bytes / MIB);
 
-    let storage = fixture.cluster.cell_details(&fixture.cell).await?.storage;
+    let storage = fixture.storage().await?;
     println!("  {}", format_disk_usage(&storage));
     anyhow::ensure!(node_reports(&storage).any(|node| node.disk_totals.full), "no node reports a full disk");
     check_inline_objects_rejected(fixture, &mut objects).await?;
 
-    let read_stats = objects.read_and_verify(fixture.bucket_location()).await.context("on full disks")?;
+    let read_stats = objects.verify().await.context("on full disks")?;
     println!("  read meanwhile: {read_stats}");
     let keys_to_delete = objects.random_subset(DELETED_PERCENT, &mut fixture.rng);
-    let delete_stats = objects.delete(fixture.bucket_location(), &keys_to_delete).await.context("on full disks")?;
+    let delete_stats = objects.delete(&keys_to_delete).await.context("on full disks")?;
     println!("  deleted: {delete_stats}");
 
     let time_to_resume = wait_until_writes_resume(fixture, &mut objects).await?;
-    let storage = fixture.cluster.cell_details(&fixture.cell).await?.storage;
+    let storage = fixture.storage().await?;
     println!(
         "  writes resumed {:.0} s after the deletion\n  {}",
         time_to_resume.as_secs_f64(),
         format_disk_usage(&storage)
     );
 
-    let final_read_stats =
-        objects.read_and_verify(fixture.bucket_location()).await.context("after the disks were full")?;
+    let final_read_stats = objects.verify().await.context("after the disks were full")?;
     anyhow::ensure!(initial_pids == self::node_pids(fixture).await?, "a node was restarted meanwhile");
     println!("fill passed: disks filled to their reserve; in the end {final_read_stats}; no process was restarted");
     Ok(())
@@ -71,34 +65,23 @@ fn large_object_length(number: u64) -> u64 {
 }
 
 /// Checks that objects stored in the index are rejected before they use up the reserve.
-async fn check_inline_objects_rejected(fixture: &ScenarioFixture, objects: &mut ObjectSet) -> anyhow::Result<()> {
-    let bucket_location = fixture.bucket_location();
-    let mut session = Session::new(bucket_location.target.clone(), PayloadSigning::Unsigned);
+async fn check_inline_objects_rejected(fixture: &Fixture, objects: &mut ObjectSet) -> anyhow::Result<()> {
+    let mut client = fixture.account.client();
     let mut accepted_count = 0_u64;
-    let mut rejections = RejectionCounts::default();
+    let filler = Filler::new(is_storage_full_error);
     loop {
         let key = format!("small/{accepted_count:06}");
-        if !write_unless_full(
-            &mut session,
-            bucket_location.bucket,
-            (&key, INLINE_OBJECT_BYTES),
-            is_storage_full_error,
-            &mut rejections,
-        )
-        .await?
-        {
+        if !filler.write_unless_full(&mut client, &key, INLINE_OBJECT_BYTES).await? {
             break;
         }
 
         objects.length_by_key.insert(key, INLINE_OBJECT_BYTES);
         accepted_count += 1;
         if accepted_count.is_multiple_of(1_000) {
-            let storage = fixture.cluster.cell_details(&fixture.cell).await?.storage;
-            let all_below_reserve = node_reports(&storage).all(|node| {
-                node.disk_totals
-                    .free_bytes
-                    .is_some_and(|free| free < node.disk_totals.reserve_bytes - node.disk_totals.reserve_bytes / 8)
-            });
+            let storage = fixture.storage().await?;
+            let mut disks = node_reports(&storage).map(|node| &node.disk_totals);
+            let all_below_reserve = disks
+                .all(|disk| disk.free_bytes.is_some_and(|free| free < disk.reserve_bytes - disk.reserve_bytes / 8));
             anyhow::ensure!(
                 !all_below_reserve,
                 "{accepted_count} small objects used up a part of the reserve: {}",
@@ -107,23 +90,21 @@ async fn check_inline_objects_rejected(fixture: &ScenarioFixture, objects: &mut 
         }
     }
 
-    println!("  {accepted_count} objects of {INLINE_OBJECT_BYTES} bytes more, then refused:{rejections}");
+    println!("  {accepted_count} objects of {INLINE_OBJECT_BYTES} bytes more, then refused:{filler}");
     Ok(())
 }
 
 /// Tries to write until several writes in a row succeed. Returns how long that took.
-async fn wait_until_writes_resume(fixture: &ScenarioFixture, objects: &mut ObjectSet) -> anyhow::Result<Duration> {
+async fn wait_until_writes_resume(fixture: &Fixture, objects: &mut ObjectSet) -> anyhow::Result<Duration> {
     let started_at = clock::now();
-    let mut session = Session::new(fixture.target.clone(), PayloadSigning::Unsigned);
+    let mut client = fixture.account.client();
     let mut consecutive_successes = 0;
-    let mut number = 0;
     let mut first_success_at = None;
 
     while consecutive_successes < CONSECUTIVE_WRITES_TO_CONFIRM_STATE {
-        let key = format!("after/{number:06}");
-        number += 1;
-        match put(&mut session, &fixture.bucket, &key, MIB).await {
-            Outcome::Ok(()) => {
+        let key = format!("after/{:06}", client.request_number);
+        match client.send(&Request::Put { key: key.clone(), bytes: MIB }).await {
+            Outcome::Ok(_) => {
                 objects.length_by_key.insert(key, MIB);
                 first_success_at.get_or_insert_with(clock::now);
                 consecutive_successes += 1;
@@ -148,7 +129,7 @@ async fn wait_until_writes_resume(fixture: &ScenarioFixture, objects: &mut Objec
     Ok(first_success_at.unwrap_or(started_at) - started_at)
 }
 
-async fn node_pids(fixture: &ScenarioFixture) -> anyhow::Result<BTreeMap<String, Option<u32>>> {
+async fn node_pids(fixture: &Fixture) -> anyhow::Result<BTreeMap<String, Option<u32>>> {
     Ok(fixture.nodes().await?.into_iter().map(|process| (process.name, process.pid)).collect())
 }
 

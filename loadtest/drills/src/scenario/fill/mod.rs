@@ -6,26 +6,25 @@ mod capacity_limits;
 mod disk;
 
 use super::{
-    fixture::ScenarioFixture,
-    objects::{BucketLocation, ObjectSet, put},
+    objects::{ObjectSet, send_with_retries},
+    runner::Scenario,
 };
 use crate::{
     faults::{CapacityLimits, ClusterOptions, check_disks_supported},
-    limits::{CONSECUTIVE_WRITES_TO_CONFIRM_STATE, OBJECT_CLIENT_COUNT, OBJECT_OPERATION_TIMEOUT},
+    limits::CONSECUTIVE_WRITES_TO_CONFIRM_STATE,
     service_under_test::ServiceOptions,
 };
 use bulkhead_loadtest::{
-    client::{Outcome, PayloadSigning, Rejection, Session},
-    clock,
-    limits::POLL_INTERVAL,
+    client::Rejection,
+    load::{BucketClient, Request},
     report::parse_size,
 };
 use clap::{Args, ValueEnum};
 use futures::future::try_join_all;
 use std::{
+    cell::{Cell, RefCell},
     collections::BTreeMap,
     fmt,
-    sync::atomic::{AtomicU64, Ordering},
 };
 
 #[derive(Debug, Args)]
@@ -61,10 +60,6 @@ pub enum Part {
     Disk,
 }
 
-/// The number of rejected requests for each error message.
-#[derive(Debug, Default)]
-pub struct RejectionCounts(BTreeMap<String, u64>);
-
 /// Runs the capacity limit test and the full disk test, each on its own cluster.
 ///
 /// # Errors
@@ -78,17 +73,9 @@ pub async fn run(options: &FillOptions) -> anyhow::Result<()> {
             CapacityLimits { bytes: options.bytes, objects: options.objects }
         };
 
-        let cluster_options = ClusterOptions {
-            small_logs_and_extents: true,
-            fast_background_jobs: true,
-            capacity: Some(limits),
-            ..ClusterOptions::default()
-        };
-
-        let required_bytes = limits.bytes * 12;
-        let mut fixture =
-            ScenarioFixture::start(&options.service, cluster_options, "fill", options.seed, required_bytes).await?;
-        fixture.run_with_diagnostics(async |fixture| capacity_limits::run(fixture, limits).await).await?;
+        let cluster_options = ClusterOptions { capacity: Some(limits), ..ClusterOptions::small_and_fast() };
+        let scenario = Scenario::new("fill", cluster_options, options.seed).requiring_bytes(limits.bytes * 12);
+        scenario.run(&options.service, async |fixture| capacity_limits::run(&fixture.account, limits).await).await?;
     }
 
     if options.only == Some(Part::Maxima) || options.short {
@@ -100,126 +87,68 @@ pub async fn run(options: &FillOptions) -> anyhow::Result<()> {
         return Ok(());
     }
 
-    let cluster_options = ClusterOptions {
-        small_logs_and_extents: true,
-        fast_background_jobs: true,
-        disk_bytes: Some(options.disk),
-        ..ClusterOptions::default()
-    };
-
-    let mut fixture =
-        ScenarioFixture::start(&options.service, cluster_options, "fill", options.seed, options.disk * 3).await?;
-    fixture.run_with_diagnostics(async |fixture| disk::run(fixture).await).await
+    let cluster_options = ClusterOptions { disk_bytes: Some(options.disk), ..ClusterOptions::small_and_fast() };
+    let scenario = Scenario::new("fill", cluster_options, options.seed).requiring_bytes(options.disk * 3);
+    scenario.run(&options.service, disk::run).await
 }
 
-/// Returns whether a rejection reports that the cell or disk is full.
-type StorageFullPredicate = fn(&Rejection) -> bool;
+/// Writes objects that may be rejected because storage is full. Displays the rejections that it has received.
+struct Filler {
+    /// Returns whether a rejection reports that the cell or disk is full.
+    is_storage_full_error: fn(&Rejection) -> bool,
+    rejections_by_message: RefCell<BTreeMap<String, u64>>,
+}
 
-/// Writes objects from several clients until each client has been rejected as full several times in a row. Returns the
-/// acknowledged objects and the rejections. `object_length` maps an object's number to its length.
-///
-/// # Errors
-/// Fails if a write is rejected as a client error, or is neither accepted nor rejected as full within
-/// [`OBJECT_OPERATION_TIMEOUT`].
-async fn write_until_full(
-    bucket_location: BucketLocation<'_>,
-    prefix: &str,
-    object_length: impl Fn(u64) -> u64 + Copy,
-    is_storage_full_error: StorageFullPredicate,
-) -> anyhow::Result<(ObjectSet, RejectionCounts)> {
-    let next_number = AtomicU64::new(0);
-    let clients = (0..OBJECT_CLIENT_COUNT).map(|_| async {
-        let mut session = Session::new(bucket_location.target.clone(), PayloadSigning::Unsigned);
-        let mut objects = ObjectSet::default();
-        let mut rejections = RejectionCounts::default();
-        let mut consecutive_rejections = 0;
-        while consecutive_rejections < CONSECUTIVE_WRITES_TO_CONFIRM_STATE {
-            let number = next_number.fetch_add(1, Ordering::Relaxed);
-            let key = format!("{prefix}/{number:06}");
-            let length = object_length(number);
-            if write_unless_full(
-                &mut session,
-                bucket_location.bucket,
-                (&key, length),
-                is_storage_full_error,
-                &mut rejections,
-            )
-            .await?
-            {
-                objects.length_by_key.insert(key, length);
-                consecutive_rejections = 0;
-            } else {
-                consecutive_rejections += 1;
-            }
-        }
-
-        anyhow::Ok((objects, rejections))
-    });
-
-    let mut objects = ObjectSet::default();
-    let mut rejections = RejectionCounts::default();
-    for (client_objects, client_rejections) in try_join_all(clients).await? {
-        objects.length_by_key.extend(client_objects.length_by_key);
-        client_rejections.0.into_iter().for_each(|(message, count)| *rejections.0.entry(message).or_default() += count);
+impl Filler {
+    fn new(is_storage_full_error: fn(&Rejection) -> bool) -> Self {
+        Self { is_storage_full_error, rejections_by_message: RefCell::default() }
     }
-    Ok((objects, rejections))
-}
 
-/// Retries the write of one object until it is acknowledged (`true`) or rejected as full (`false`).
-async fn write_unless_full(
-    session: &mut Session,
-    bucket: &str,
-    (key, length): (&str, u64),
-    is_storage_full_error: StorageFullPredicate,
-    rejections: &mut RejectionCounts,
-) -> anyhow::Result<bool> {
-    let deadline = clock::now() + OBJECT_OPERATION_TIMEOUT;
-    loop {
-        let reason = match put(session, bucket, key, length).await {
-            Outcome::Ok(()) => return Ok(true),
-            Outcome::Rejected(rejection) => {
-                rejections.record(&rejection);
-                if is_storage_full_error(&rejection) {
-                    return Ok(false);
+    /// Adds objects from several clients until each client has been rejected as full several times in a row. Returns the
+    /// number of acknowledged objects. `object_length` maps an object's number to its length.
+    async fn write_until_full(
+        &self,
+        objects: &mut ObjectSet,
+        prefix: &str,
+        object_length: fn(u64) -> u64,
+    ) -> anyhow::Result<u64> {
+        let next_number = Cell::new(0);
+        let clients = (0..objects.client_count).map(|_| async {
+            let mut client = objects.account.client();
+            let mut written = Vec::new();
+            let mut consecutive_rejections = 0;
+            while consecutive_rejections < CONSECUTIVE_WRITES_TO_CONFIRM_STATE {
+                let number = next_number.replace(next_number.get() + 1);
+                let key = format!("{prefix}/{number:06}");
+                if self.write_unless_full(&mut client, &key, object_length(number)).await? {
+                    written.push((key, object_length(number)));
+                    consecutive_rejections = 0;
+                } else {
+                    consecutive_rejections += 1;
                 }
-                anyhow::ensure!(!rejection.had_no_effect(), "{key}: refused with {rejection}");
-                rejection.to_string()
             }
-            Outcome::Unsent(reason) => reason,
-            Outcome::Unknown(response_error) => response_error.to_string(),
+            anyhow::Ok(written)
+        });
+
+        let written = try_join_all(clients).await?.concat();
+        let written_count = written.len() as u64;
+        objects.length_by_key.extend(written);
+        Ok(written_count)
+    }
+
+    /// Retries the write of one object until it is acknowledged (`true`) or rejected as full (`false`).
+    async fn write_unless_full(&self, client: &mut BucketClient, key: &str, bytes: u64) -> anyhow::Result<bool> {
+        let is_full = |rejection: &Rejection| {
+            *self.rejections_by_message.borrow_mut().entry(rejection.to_string()).or_default() += 1;
+            (self.is_storage_full_error)(rejection)
         };
-
-        anyhow::ensure!(
-            clock::now() < deadline,
-            "{key}: neither written nor refused as full in {OBJECT_OPERATION_TIMEOUT:?}: {reason}"
-        );
-        tokio::time::sleep(POLL_INTERVAL).await;
+        send_with_retries(client, &Request::Put { key: key.to_owned(), bytes }, is_full).await
     }
 }
 
-/// Sends a single write, and fails unless it is rejected as full.
-async fn expect_rejected_as_full(
-    bucket_location: BucketLocation<'_>,
-    key: &str,
-    length: u64,
-    is_storage_full_error: StorageFullPredicate,
-) -> anyhow::Result<()> {
-    let mut session = Session::new(bucket_location.target.clone(), PayloadSigning::Unsigned);
-    match put(&mut session, bucket_location.bucket, key, length).await {
-        Outcome::Rejected(rejection) if is_storage_full_error(&rejection) => Ok(()),
-        Outcome::Ok(()) => anyhow::bail!("{key}: {length} bytes were accepted beyond the maximum"),
-        other => other.require_ok(key),
-    }
-}
-
-impl RejectionCounts {
-    fn record(&mut self, rejection: &Rejection) {
-        *self.0.entry(rejection.to_string()).or_default() += 1;
-    }
-}
-
-impl fmt::Display for RejectionCounts {
+impl fmt::Display for Filler {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.iter().try_for_each(|(message, count)| write!(f, "\n    {count} times \"{message}\""))
+        let rejections = self.rejections_by_message.borrow();
+        rejections.iter().try_for_each(|(message, count)| write!(f, "\n    {count} times \"{message}\""))
     }
 }

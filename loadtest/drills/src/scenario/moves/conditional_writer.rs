@@ -3,25 +3,22 @@
 //!
 //! No other client writes the key, so a condition fails only if a write was lost or applied twice.
 
-use super::BUCKET;
 use crate::{
-    limits::SCENARIO_REQUEST_TIMEOUT,
     oracle::WriteId,
-    scenario::traffic::{ErrorCounts, TrafficProfile, content_of_version},
+    scenario::traffic::{ErrorCounts, TrafficProfile, content_of_version, signed_session},
 };
 use anyhow::{anyhow, bail};
 use bulkhead_loadtest::{
-    client::{Outcome, PayloadSigning, PutRequest, PutResponse, S3Target, Session, WriteCondition},
+    client::{Outcome, PutRequest, PutResponse, Session, WriteCondition},
     limits::POLL_INTERVAL,
+    load::LoadAccount,
 };
-use std::sync::Arc;
 
 const KEY: &str = "chain";
 
 /// Runs until a response is wrong, and returns that error.
-pub async fn run(s3_target: Arc<S3Target>, errors: ErrorCounts) -> anyhow::Error {
-    let session = Session::new(s3_target, PayloadSigning::Signed).with_timeout(SCENARIO_REQUEST_TIMEOUT);
-    let mut writer = ConditionalWriter { session, errors };
+pub async fn run(account: &LoadAccount, errors: ErrorCounts) -> anyhow::Error {
+    let mut writer = ConditionalWriter { session: signed_session(account), bucket: account.bucket.clone(), errors };
     let mut condition = WriteCondition::IfAbsent;
     for version in 1.. {
         match writer.write_and_verify(version, &condition).await {
@@ -35,6 +32,7 @@ pub async fn run(s3_target: Arc<S3Target>, errors: ErrorCounts) -> anyhow::Error
 
 struct ConditionalWriter {
     session: Session,
+    bucket: String,
     errors: ErrorCounts,
 }
 
@@ -58,7 +56,7 @@ impl ConditionalWriter {
         }
 
         loop {
-            let read = self.session.get(BUCKET, KEY).await;
+            let read = self.session.get(&self.bucket, KEY).await;
             let read = read.and_then(async |download| {
                 let etag = download.etag.clone();
                 let result =
@@ -76,20 +74,13 @@ impl ConditionalWriter {
 
     async fn write(&mut self, version: u64, condition: &WriteCondition) -> Outcome<PutResponse> {
         let content = content_of_version(KEY, WriteId(version), TrafficProfile::MostlySmall);
-        let session = &mut self.session;
+        let Self { session, bucket, .. } = self;
         if version.is_multiple_of(2) {
-            return session
-                .put(&PutRequest {
-                    bucket: BUCKET,
-                    key: KEY,
-                    content_version: version,
-                    content,
-                    condition: condition.clone(),
-                })
-                .await;
+            let put = PutRequest { bucket, key: KEY, content_version: version, content, condition: condition.clone() };
+            return session.put(&put).await;
         }
 
-        let create_outcome = session.create_upload(BUCKET, KEY, version).await;
+        let create_outcome = session.create_upload(bucket, KEY, version).await;
         let completion = create_outcome.and_then(async |upload| {
             let part = session.upload_part(&upload, 1, content, 0..content.len()).await;
             part.and_then(async |part| session.complete_upload(&upload, &[part], condition).await).await

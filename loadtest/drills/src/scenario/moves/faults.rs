@@ -1,15 +1,14 @@
 //! Crashes processes during an account move. The control plane, which holds the directory and directs the move, aborts
 //! at a fail point (a named place in its code). Other processes are killed while it is down.
 
-use super::{BUCKET, MovingAccount};
-use crate::limits::{FAIL_POINT_TIMEOUT, MOVE_TIMEOUT};
-use anyhow::{Context as _, ensure};
-use bulkhead_loadtest::{
-    client::{Outcome, PayloadSigning, Session},
-    clock,
-    fleet::{LocalCluster, ProcessRole},
-    limits::{AVAILABILITY_TIMEOUT, RESTART_TIMEOUT},
+use super::MovingAccount;
+use crate::{
+    faults::outage,
+    limits::{FAIL_POINT_TIMEOUT, MOVE_TIMEOUT},
+    scenario::traffic::signed_session,
 };
+use anyhow::{Context as _, ensure};
+use bulkhead_loadtest::{client::Outcome, clock, fleet::ProcessRole, limits::RESTART_TIMEOUT, load::LoadAccount};
 
 const FENCED_FAIL_POINT: &str = "move-fenced";
 const STEP_FAIL_POINT: &str = "move-step";
@@ -34,15 +33,15 @@ const CRASH_POINTS: [(Option<(&str, u64)>, &str); 9] = [
 const VICTIM_COMBINATIONS: [[bool; 3]; 5] =
     [[true, true, false], [false, false, true], [true, false, false], [false, true, false], [false, false, false]];
 
-pub async fn run_round(moving_account: &mut MovingAccount<'_>, round: usize) -> anyhow::Result<()> {
-    let cluster = &moving_account.service.cluster;
+pub async fn crash_during_move(moving_account: &MovingAccount<'_>, round: usize) -> anyhow::Result<String> {
+    let cluster = &moving_account.fixture.cluster;
     let (fail_point, description) = CRASH_POINTS[round % CRASH_POINTS.len()];
     let process_name =
         async |role| anyhow::Ok(cluster.processes_with_role(role, None).await?.pop().context("it is not listed")?.name);
     let control_plane = process_name(ProcessRole::ControlPlane).await?;
 
     let possible_victims = [
-        cluster.wait_for_leader(&moving_account.cell, RESTART_TIMEOUT).await?.name,
+        cluster.wait_for_leader(&moving_account.cell(), RESTART_TIMEOUT).await?.name,
         cluster.wait_for_leader(&moving_account.other_cell().parse()?, RESTART_TIMEOUT).await?.name,
         process_name(ProcessRole::Router).await?,
     ];
@@ -57,7 +56,7 @@ pub async fn run_round(moving_account: &mut MovingAccount<'_>, round: usize) -> 
     if let Some((fail_point_name, abort_on_hit)) = fail_point {
         cluster.kill(&[&control_plane]).await?;
         cluster.start_with_fail_point(&control_plane, fail_point_name, abort_on_hit).await?;
-        wait_until_ready(cluster).await?;
+        cluster.wait_until_ready(RESTART_TIMEOUT, "the control plane did not restart").await?;
     }
 
     let is_control_plane_down = async || {
@@ -82,35 +81,25 @@ pub async fn run_round(moving_account: &mut MovingAccount<'_>, round: usize) -> 
         );
         victims.push(&control_plane);
         if fail_point_name == FENCED_FAIL_POINT {
-            expect_slow_down_while_fenced(moving_account).await?;
+            expect_slow_down_while_fenced(&moving_account.fixture.account).await?;
         }
     }
 
     if !victims.is_empty() {
         cluster.kill(&victims).await?;
-        cluster.start_all(&victims).await?;
     }
-
-    wait_until_ready(cluster).await?;
+    outage::restart(cluster, &victims).await?;
     moving_account.wait_for_move().await?;
-    moving_account.traffic.wait_for_writes(AVAILABILITY_TIMEOUT).await?;
-    moving_account.verify().await?;
-    println!("round {round}: {} died {description}; the account has moved, and every key is right", victims.join(", "));
-    Ok(())
+    Ok(format!("{} died {description}; the account has moved", victims.join(", ")))
 }
 
 /// Checks that a read gets `503 SlowDown` while the source cell is fenced (no longer serves the account) and the
 /// control plane is down, so that the target cell cannot take over.
-async fn expect_slow_down_while_fenced(moving_account: &MovingAccount<'_>) -> anyhow::Result<()> {
-    let mut session = Session::new(moving_account.s3_target.clone(), PayloadSigning::Signed);
-    let read = session.get(BUCKET, "no-such-key").await.map(drop);
+async fn expect_slow_down_while_fenced(account: &LoadAccount) -> anyhow::Result<()> {
+    let read = signed_session(account).get(&account.bucket, "no-such-key").await.map(drop);
     ensure!(
         matches!(&read, Outcome::Rejected(rejection) if rejection.is_slow_down()),
         "a read inside the fence: {read:?}"
     );
     Ok(())
-}
-
-async fn wait_until_ready(cluster: &LocalCluster) -> anyhow::Result<()> {
-    cluster.wait_until_ready(RESTART_TIMEOUT, "not ready again").await
 }

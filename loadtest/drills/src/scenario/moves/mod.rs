@@ -10,25 +10,21 @@ mod faults;
 
 use super::{
     probe_clients::ProbeClients,
-    traffic::{TrafficClients, TrafficProfile, verify},
+    runner::{Fixture, Scenario, run_round},
+    traffic::{TrafficClients, TrafficProfile},
 };
 use crate::{
     faults::ClusterOptions,
     limits::{MOVE_NEIGHBOUR_P99_RATIO_MAX, MOVE_PAUSE_MAX, MOVE_TIMEOUT, STATUS_POLL_INTERVAL},
-    service_under_test::{ServiceOptions, ServiceUnderTest},
+    service_under_test::ServiceOptions,
 };
 use anyhow::{Context as _, ensure};
 use bulkhead_api::{AccountMove, MoveOverview, MoveState};
-use bulkhead_loadtest::{
-    client::{S3Target, create_first_bucket},
-    clock,
-    limits::AVAILABILITY_TIMEOUT,
-};
-use bulkhead_model::{AccountId, CellId};
+use bulkhead_loadtest::{clock, load::LoadAccount};
+use bulkhead_model::CellId;
 use clap::Args;
-use std::{sync::Arc, time::Duration};
+use std::{cell::RefCell, time::Duration};
 
-const BUCKET: &str = "moving";
 const CELLS: [&str; 2] = ["c1", "c2"];
 const NEIGHBOUR_CLIENTS: u64 = 2;
 const NEIGHBOUR_REQUEST_INTERVAL: Duration = Duration::from_millis(20);
@@ -60,11 +56,9 @@ pub struct Options {
 }
 
 /// The account that moves, and its clients.
-struct MovingAccount<'s> {
-    service: &'s ServiceUnderTest,
-    id: AccountId,
-    cell: CellId,
-    s3_target: Arc<S3Target>,
+struct MovingAccount<'f> {
+    fixture: &'f Fixture,
+    current_cell: RefCell<CellId>,
     traffic: TrafficClients,
 }
 
@@ -73,38 +67,41 @@ struct MovingAccount<'s> {
 /// # Errors
 /// Fails if a write is lost, stale or applied twice, a move does not finish, or a performance target is missed.
 pub async fn run(options: &Options) -> anyhow::Result<()> {
-    let service = options
-        .service
-        .start_private_cluster(ClusterOptions { high_request_capacity: true, ..ClusterOptions::default() })
-        .await?;
-
-    let result = run_parts(&service, options).await;
-    if result.is_err() {
-        let moves = service.cluster.run_cli(&["account", "moves"]).await.unwrap_or_else(|error| format!("{error:#}"));
-        eprintln!("{}\n{moves}", service.log_tails());
-    }
-    result
+    let cluster_options = ClusterOptions { high_request_capacity: true, ..ClusterOptions::default() };
+    let drill = async |fixture: &mut Fixture| {
+        let result = run_parts(fixture, options).await;
+        if result.is_err() {
+            eprintln!(
+                "{}",
+                fixture.cluster.run_cli(&["account", "moves"]).await.unwrap_or_else(|error| format!("{error:#}"))
+            );
+        }
+        result
+    };
+    Scenario::new("moving", cluster_options, options.seed).run(&options.service, drill).await
 }
 
-async fn run_parts(service: &ServiceUnderTest, options: &Options) -> anyhow::Result<()> {
-    let account = service.create_account("moving").await?;
-    create_first_bucket(&account.target, BUCKET).await?;
+async fn run_parts(fixture: &Fixture, options: &Options) -> anyhow::Result<()> {
     let traffic =
-        TrafficClients::start(&account.target, BUCKET, options.clients - 1, options.seed, TrafficProfile::MostlySmall);
-    let conditional_writer = conditional_writer::run(account.target.clone(), traffic.errors.clone());
-    let mut moving_account =
-        MovingAccount { service, id: account.id, cell: account.cell, s3_target: account.target, traffic };
+        TrafficClients::start(&fixture.account, options.clients - 1, options.seed, TrafficProfile::MostlySmall);
+    let conditional_writer = conditional_writer::run(&fixture.account, traffic.errors.clone());
+    let moving_account = MovingAccount { fixture, current_cell: fixture.cell.clone().into(), traffic };
 
     let all_test_parts = async {
-        moving_account.traffic.wait_for_writes(AVAILABILITY_TIMEOUT).await?;
-        let missed_performance_targets = measure_moves(&mut moving_account, options.moves).await?;
-        test_undoing_a_move(&mut moving_account, Duration::from_secs(options.undo_after)).await?;
+        moving_account.traffic.wait_for_writes().await?;
+        let missed_performance_targets = measure_moves(&moving_account, options.moves).await?;
+        test_undoing_a_move(&moving_account, Duration::from_secs(options.undo_after)).await?;
 
         let errors = moving_account.traffic.errors.counts();
         println!("errors of the account's clients: {errors:?}");
         ensure!(errors.keys().all(|error| error == "503 SlowDown"), "clients got other errors than 503 SlowDown");
         for round in 0..options.faults {
-            faults::run_round(&mut moving_account, round).await.with_context(|| format!("round {round} of faults"))?;
+            run_round(
+                u32::try_from(round)?,
+                &moving_account.traffic,
+                faults::crash_during_move(&moving_account, round),
+            )
+            .await?;
         }
 
         drain::run(&moving_account, options.drain).await?;
@@ -116,7 +113,7 @@ async fn run_parts(service: &ServiceUnderTest, options: &Options) -> anyhow::Res
         error = conditional_writer => return Err(error),
     };
 
-    println!("{:?}", moving_account.traffic.stop().await?);
+    println!("{}", moving_account.traffic.stop().await?);
     ensure!(
         options.any_speed || missed_performance_targets.is_empty(),
         "nothing was lost, but {}",
@@ -128,16 +125,16 @@ async fn run_parts(service: &ServiceUnderTest, options: &Options) -> anyhow::Res
 
 /// Moves the account back and forth. Each move is followed by an idle period of the same length. Returns the missed
 /// performance targets.
-async fn measure_moves(moving_account: &mut MovingAccount<'_>, move_count: usize) -> anyhow::Result<Vec<String>> {
+async fn measure_moves(moving_account: &MovingAccount<'_>, move_count: usize) -> anyhow::Result<Vec<String>> {
+    let MovingAccount { fixture, traffic, .. } = moving_account;
     let mut neighbours = Vec::new();
     for cell in CELLS {
-        let account = moving_account.service.create_account("neighbour").await?;
-        let bucket = format!("neighbour-{cell}");
-        if account.cell.as_str() != cell {
-            moving_account.service.cluster.run_cli(&["account", "move", &account.id.to_string(), "--to", cell]).await?;
+        let neighbour = fixture.service.create_account("neighbour").await?;
+        if neighbour.cell.as_str() != cell {
+            fixture.cluster.run_cli(&["account", "move", &neighbour.id.to_string(), "--to", cell]).await?;
         }
-        create_first_bucket(&account.target, &bucket).await?;
-        neighbours.push(ProbeClients::start(&account.target, &bucket, NEIGHBOUR_CLIENTS, NEIGHBOUR_REQUEST_INTERVAL));
+        let account = LoadAccount::with_new_bucket(&neighbour.target, "neighbour").await?;
+        neighbours.push(ProbeClients::start(&account, NEIGHBOUR_CLIENTS, NEIGHBOUR_REQUEST_INTERVAL));
     }
 
     let mut write_pauses = Vec::new();
@@ -146,39 +143,31 @@ async fn measure_moves(moving_account: &mut MovingAccount<'_>, move_count: usize
     let mut idle_periods = Vec::new();
     for number in 0..move_count {
         if number > 0 && number % 2 == 0 {
-            moving_account
-                .service
-                .cluster
-                .run_cli(&["account", "moves", "release", &moving_account.id.to_string(), "--yes"])
-                .await?;
+            fixture.account_command(&["moves", "release"], &["--yes"]).await?;
             // Empty the account's undo log by disabling and re-enabling it. Otherwise each full copy would include all
             // objects overwritten so far, and take longer than the one before.
             for days in ["0", "default"] {
-                moving_account
-                    .service
-                    .cluster
-                    .run_cli(&["account", "undo-log", &moving_account.id.to_string(), "--days", days])
-                    .await?;
+                fixture.account_command(&["undo-log"], &["--days", days]).await?;
             }
         }
 
         let started_at = clock::now();
-        moving_account.traffic.write_acks.reset(started_at);
+        traffic.write_acks.reset(started_at);
         moving_account.start_move().await?;
 
         let finished_move = moving_account.wait_for_move().await?;
         let finished_at = clock::now();
-        let pause = moving_account.traffic.write_acks.longest_pause(clock::now());
+        let pause = traffic.write_acks.longest_pause(clock::now());
         println!(
             "move {number}: {:.1?}; no write for {pause:.0?}; the mover says {:?} ms",
             finished_at - started_at,
             finished_move.pause_ms
         );
 
-        moving_account.traffic.wait_for_writes(AVAILABILITY_TIMEOUT).await?;
+        traffic.wait_for_writes().await?;
         tokio::time::sleep(finished_at - started_at).await;
         write_pauses.push(pause);
-        write_pauses_including_idle_period.push(moving_account.traffic.write_acks.longest_pause(clock::now()));
+        write_pauses_including_idle_period.push(traffic.write_acks.longest_pause(clock::now()));
         move_periods.push(started_at..finished_at);
         idle_periods.push(finished_at..clock::now());
     }
@@ -211,7 +200,7 @@ async fn measure_moves(moving_account: &mut MovingAccount<'_>, move_count: usize
         probe_clients.stop().await?;
     }
 
-    moving_account.verify().await?;
+    traffic.verify().await?;
     Ok(missed_performance_targets)
 }
 
@@ -220,51 +209,49 @@ fn percentile(durations: &mut [Duration], percent: usize) -> Duration {
     durations.get((durations.len() * percent).div_ceil(100).saturating_sub(1)).copied().unwrap_or_default()
 }
 
-async fn test_undoing_a_move(moving_account: &mut MovingAccount<'_>, delay: Duration) -> anyhow::Result<()> {
+async fn test_undoing_a_move(moving_account: &MovingAccount<'_>, delay: Duration) -> anyhow::Result<()> {
+    let MovingAccount { fixture, traffic, .. } = moving_account;
     moving_account.start_move().await?;
     moving_account.wait_for_move().await?;
-    moving_account.traffic.wait_for_writes(AVAILABILITY_TIMEOUT).await?;
+    traffic.wait_for_writes().await?;
     tokio::time::sleep(delay).await;
 
-    let writes = moving_account.traffic.write_acks.count_since_reset();
+    let writes = traffic.write_acks.count_since_reset();
     let started_at = clock::now();
-    moving_account
-        .service
-        .cluster
-        .run_cli(&["account", "moves", "undo", &moving_account.id.to_string(), "--wait=0"])
-        .await?;
+    fixture.account_command(&["moves", "undo"], &["--wait=0"]).await?;
     moving_account.wait_for_move().await?;
     println!("undone in {:.1?}, after {writes} writes in {delay:?} at the target", clock::now() - started_at);
-    moving_account.verify().await
+    traffic.verify().await.map(drop)
 }
 
 impl MovingAccount<'_> {
+    fn cell(&self) -> CellId {
+        self.current_cell.borrow().clone()
+    }
+
     /// Returns the cell that the account is not in.
     fn other_cell(&self) -> &'static str {
-        CELLS[usize::from(self.cell.as_str() == CELLS[0])]
+        CELLS[usize::from(self.cell().as_str() == CELLS[0])]
     }
 
     async fn start_move(&self) -> anyhow::Result<()> {
-        let arguments = ["account", "move", &self.id.to_string(), "--to", self.other_cell(), "--wait=0"];
-        self.service.cluster.run_cli(&arguments).await.map(drop)
+        self.fixture.account_command(&["move"], &["--to", self.other_cell(), "--wait=0"]).await.map(drop)
     }
 
     /// Waits until the account has moved to the other cell.
-    async fn wait_for_move(&mut self) -> anyhow::Result<AccountMove> {
+    async fn wait_for_move(&self) -> anyhow::Result<AccountMove> {
         let deadline = clock::now() + MOVE_TIMEOUT;
         loop {
             self.traffic.check_no_violations()?;
-            let output = self.service.cluster.run_cli(&["account", "moves", "--json"]).await;
+            let output = self.fixture.cluster.run_cli(&["account", "moves", "--json"]).await;
             let moves = output.and_then(|text| Ok(serde_json::from_str::<MoveOverview>(&text)?.moves));
-            let current_move = moves.map(|moves| {
-                moves
-                    .into_iter()
-                    .find(|account_move| account_move.account_id == self.id && account_move.from == self.cell)
-            });
+            let is_current =
+                |entry: &AccountMove| entry.account_id == self.fixture.account_id && entry.from == self.cell();
+            let current_move = moves.map(|moves| moves.into_iter().find(is_current));
 
             match current_move {
                 Ok(Some(finished_move)) if finished_move.state == MoveState::Done => {
-                    self.cell = finished_move.to.clone().context("it has moved to no cell")?;
+                    self.current_cell.replace(finished_move.to.clone().context("it has moved to no cell")?);
                     return Ok(finished_move);
                 }
                 Ok(Some(failed_move)) if failed_move.state == MoveState::Failed => {
@@ -275,10 +262,5 @@ impl MovingAccount<'_> {
 
             tokio::time::sleep(STATUS_POLL_INTERVAL).await;
         }
-    }
-
-    async fn verify(&self) -> anyhow::Result<()> {
-        self.traffic.check_no_violations()?;
-        verify::verify_all_keys(&self.traffic, &self.s3_target, BUCKET).await.map(drop)
     }
 }

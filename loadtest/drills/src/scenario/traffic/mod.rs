@@ -5,21 +5,21 @@ mod acks;
 pub mod latencies;
 #[cfg(test)]
 mod tests;
-pub mod verify;
+mod verify;
 
 pub use acks::WriteAckTracker;
+pub use verify::TrafficTotals;
 
 use crate::{
     limits::{PAUSE_BETWEEN_OPERATIONS, SCENARIO_REQUEST_TIMEOUT},
-    oracle::{OperationCounts, ReadResult, WriteId, WriteLedger, WriteOutcome},
+    oracle::{ReadResult, WriteId, WriteLedger, WriteOutcome},
 };
 use bulkhead_loadtest::{
-    client::{
-        ListQuery, Outcome, PayloadSigning, PutRequest, Rejection, ResponseError, S3Target, Session, WriteCondition,
-    },
+    client::{ListQuery, Outcome, PayloadSigning, PutRequest, Rejection, ResponseError, Session, WriteCondition},
     clock,
-    closed_loop::{LoadWorker, run_worker},
-    limits::{REPORTED_VIOLATIONS_MAX, UNKNOWN_WRITES_PER_KEY_MAX},
+    closed_loop::{BackgroundWorkers, LoadWorker},
+    limits::{AVAILABILITY_TIMEOUT, REPORTED_VIOLATIONS_MAX, UNKNOWN_WRITES_PER_KEY_MAX},
+    load::LoadAccount,
     workload::ObjectContent,
 };
 use latencies::{LatencyCategory, LatencyRecorder};
@@ -27,13 +27,11 @@ use parking_lot::Mutex;
 use rand::{Rng as _, RngExt as _, SeedableRng, rngs::StdRng};
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::{
-        Arc,
-        atomic::{AtomicBool, Ordering},
-    },
+    sync::Arc,
     time::Duration,
 };
-use tokio::{sync::RwLock, task::JoinSet};
+use tokio::sync::RwLock;
+use verify::VerifyStats;
 
 const KEYS_PER_CLIENT: u64 = 40;
 /// The pause after an error, which avoids sending requests to a dead server in a tight loop.
@@ -45,7 +43,9 @@ pub struct TrafficClients {
     pub latencies: Arc<LatencyRecorder>,
     pub errors: ErrorCounts,
     shared: Arc<SharedState>,
-    tasks: JoinSet<()>,
+    workers: BackgroundWorkers,
+    /// The sum of all verifications.
+    verify_stats: Mutex<VerifyStats>,
 }
 
 /// Counts failed requests by the kind of their failure. Clones share the counts.
@@ -78,6 +78,7 @@ pub enum TrafficProfile {
 
 /// State shared by all clients.
 struct SharedState {
+    account: LoadAccount,
     profile: TrafficProfile,
     ledgers: Vec<WriteLedger>,
     write_acks: Arc<WriteAckTracker>,
@@ -86,24 +87,15 @@ struct SharedState {
     violations: Mutex<Vec<String>>,
     /// Held for reading during an operation. Holding it for writing pauses all clients.
     pause_lock: RwLock<()>,
-    stop: AtomicBool,
-}
-
-/// The next operation of a client.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Operation {
-    Put,
-    Delete,
-    Get,
-    List,
 }
 
 impl TrafficClients {
-    /// Starts `clients` clients on `bucket`.
-    pub fn start(target: &Arc<S3Target>, bucket: &str, clients: u64, seed: u64, profile: TrafficProfile) -> Self {
+    /// Starts `clients` clients.
+    pub fn start(account: &LoadAccount, clients: u64, seed: u64, profile: TrafficProfile) -> Self {
         let write_acks = Arc::new(WriteAckTracker::new());
         let latencies = Arc::new(LatencyRecorder::default());
         let shared = Arc::new(SharedState {
+            account: account.clone(),
             profile,
             ledgers: (0..clients).map(|_| WriteLedger::default()).collect(),
             write_acks: write_acks.clone(),
@@ -111,37 +103,19 @@ impl TrafficClients {
             errors: ErrorCounts::default(),
             violations: Mutex::default(),
             pause_lock: RwLock::default(),
-            stop: AtomicBool::new(false),
         });
 
-        let mut tasks = JoinSet::new();
-        for (number, _) in shared.ledgers.iter().enumerate() {
-            let client = Client {
-                number,
-                bucket: bucket.to_owned(),
-                session: Session::new(target.clone(), PayloadSigning::Signed).with_timeout(SCENARIO_REQUEST_TIMEOUT),
-                rng: StdRng::seed_from_u64(seed ^ (number as u64) << 32),
-                shared: shared.clone(),
-            };
-            let shared = shared.clone();
-            tasks.spawn(async move {
-                let is_stopped = |_| shared.stop.load(Ordering::Relaxed);
-                run_worker(client, None, is_stopped, |_| ()).await;
-            });
+        let mut workers = BackgroundWorkers::default();
+        for number in 0..shared.ledgers.len() {
+            let rng = StdRng::seed_from_u64(seed ^ (number as u64) << 32);
+            workers.spawn(
+                Client { number, session: signed_session(account), rng, shared: shared.clone() },
+                None,
+                |_| (),
+            );
         }
 
-        Self { write_acks, latencies, errors: shared.errors.clone(), shared, tasks }
-    }
-
-    /// Returns the clients' traffic profile.
-    pub fn profile(&self) -> TrafficProfile {
-        self.shared.profile
-    }
-
-    /// Returns each client's ledger, which records the history of its writes. A ledger's keys begin with its client's
-    /// [`key_prefix`].
-    pub fn ledgers(&self) -> &[WriteLedger] {
-        &self.shared.ledgers
+        Self { write_acks, latencies, errors: shared.errors.clone(), shared, workers, verify_stats: Mutex::default() }
     }
 
     /// Waits until no operation is running, and pauses the clients until the guard is dropped.
@@ -149,15 +123,13 @@ impl TrafficClients {
         self.shared.pause_lock.write().await
     }
 
-    /// Waits until several writes are acknowledged.
-    ///
-    /// # Errors
-    /// Fails if that does not happen within `timeout`.
-    pub async fn wait_for_writes(&self, timeout: Duration) -> anyhow::Result<()> {
+    /// Waits until several writes are acknowledged, for at most [`AVAILABILITY_TIMEOUT`].
+    pub async fn wait_for_writes(&self) -> anyhow::Result<()> {
         self.write_acks.reset(clock::now());
-        let has_writes = clock::wait_until(timeout, async || self.write_acks.count_since_reset() >= 3).await;
+        let has_writes =
+            clock::wait_until(AVAILABILITY_TIMEOUT, async || self.write_acks.count_since_reset() >= 3).await;
         self.check_no_violations()?;
-        anyhow::ensure!(has_writes, "no writes were acknowledged for {timeout:?}");
+        anyhow::ensure!(has_writes, "no writes were acknowledged for {AVAILABILITY_TIMEOUT:?}");
         Ok(())
     }
 
@@ -171,23 +143,22 @@ impl TrafficClients {
         Ok(())
     }
 
-    /// Stops the clients and returns their counts.
-    ///
-    /// # Errors
-    /// See [`TrafficClients::check_no_violations`].
-    pub async fn stop(mut self) -> anyhow::Result<OperationCounts> {
-        self.shared.stop.store(true, Ordering::Relaxed);
-        while let Some(join_result) = self.tasks.join_next().await {
-            join_result?;
-        }
-
+    /// Stops the clients. Fails if one of them has received a wrong response.
+    pub async fn stop(mut self) -> anyhow::Result<TrafficTotals> {
+        self.workers.stop().await?;
         self.check_no_violations()?;
-        let mut total = OperationCounts::default();
+
+        let mut totals = TrafficTotals { verify_stats: *self.verify_stats.lock(), ..TrafficTotals::default() };
         for ledger in &self.shared.ledgers {
-            total += ledger.operation_counts();
+            totals.operation_counts += ledger.operation_counts();
         }
-        Ok(total)
+        Ok(totals)
     }
+}
+
+/// Returns a session that signs its payloads and has the timeout of fault tests.
+pub fn signed_session(account: &LoadAccount) -> Session {
+    Session::new(account.target.clone(), PayloadSigning::Signed).with_timeout(SCENARIO_REQUEST_TIMEOUT)
 }
 
 /// The prefix of all keys of client `number`.
@@ -229,27 +200,18 @@ fn choose_length(random: u64, profile: TrafficProfile) -> u64 {
 
 /// Reads `key` and returns its state and length. Returns `None` if the read failed, and `Err` for a response that a
 /// correct store cannot give.
-pub async fn read_key(
+async fn read_key(
     session: &mut Session,
-    bucket: &str,
+    shared: &SharedState,
     key: &str,
-    profile: TrafficProfile,
-) -> Result<Option<(ReadResult, u64)>, String> {
-    read_key_counting_errors(session, (bucket, key), profile, &ErrorCounts::default()).await
-}
-
-async fn read_key_counting_errors(
-    session: &mut Session,
-    (bucket, key): (&str, &str),
-    profile: TrafficProfile,
     errors: &ErrorCounts,
 ) -> Result<Option<(ReadResult, u64)>, String> {
-    let read = session.get(bucket, key).await;
+    let read = session.get(&shared.account.bucket, key).await;
     let result = read
         .and_then(async |download| match download.content_version.map(WriteId) {
             None => Outcome::Unknown(ResponseError::Malformed("the object has no version".into())),
             Some(version) => {
-                let outcome = download.verify(content_of_version(key, version, profile), 0).await;
+                let outcome = download.verify(content_of_version(key, version, shared.profile), 0).await;
                 outcome.map(|result| (version, result))
             }
         })
@@ -278,7 +240,6 @@ fn check_transient(rejection: &Rejection) -> Result<(), String> {
 
 struct Client {
     number: usize,
-    bucket: String,
     session: Session,
     rng: StdRng,
     shared: Arc<SharedState>,
@@ -315,18 +276,11 @@ impl Client {
     async fn random_operation(&mut self) -> Result<bool, String> {
         let key = format!("{}{:03}", key_prefix(self.number), self.rng.random_range(0..KEYS_PER_CLIENT));
         let has_too_many_pending_writes = self.ledger().pending_write_count(&key) >= UNKNOWN_WRITES_PER_KEY_MAX;
-        let operation = match self.rng.random_range(0..100) {
-            0..50 if !has_too_many_pending_writes => Operation::Put,
-            50..58 if !has_too_many_pending_writes => Operation::Delete,
-            58..62 => Operation::List,
-            _ => Operation::Get,
-        };
-
-        match operation {
-            Operation::Put => self.put(&key).await,
-            Operation::Delete => self.delete(&key).await,
-            Operation::Get => self.get().await,
-            Operation::List => self.list().await,
+        match self.rng.random_range(0..100) {
+            0..50 if !has_too_many_pending_writes => self.put(&key).await,
+            50..58 if !has_too_many_pending_writes => self.delete(&key).await,
+            58..62 => self.list().await,
+            _ => self.get().await,
         }
     }
 
@@ -338,7 +292,7 @@ impl Client {
         let version = self.ledger().begin_put(key);
         let content = content_of_version(key, version, self.shared.profile);
         let put = PutRequest {
-            bucket: &self.bucket,
+            bucket: &self.shared.account.bucket,
             key,
             content_version: version.0,
             content,
@@ -357,7 +311,7 @@ impl Client {
 
     async fn delete(&mut self, key: &str) -> Result<bool, String> {
         self.ledger().begin_delete(key);
-        let outcome = self.session.delete(&self.bucket, key).await;
+        let outcome = self.session.delete(&self.shared.account.bucket, key).await;
         let (outcome, operation_result) = self.record_and_classify_write(outcome, key);
         self.ledger().end_delete(key, outcome);
         operation_result
@@ -393,9 +347,7 @@ impl Client {
         let key = format!("{}{:03}", key_prefix(owner_client), self.rng.next_u64() % KEYS_PER_CLIENT);
         let in_flight_read = self.shared.ledgers[owner_client].begin_read(&key);
         let started_at = clock::now();
-        let Some((observed, bytes)) =
-            read_key_counting_errors(&mut self.session, (&self.bucket, &key), self.shared.profile, &self.shared.errors)
-                .await?
+        let Some((observed, bytes)) = read_key(&mut self.session, &self.shared, &key, &self.shared.errors).await?
         else {
             return Ok(false);
         };
@@ -414,7 +366,7 @@ impl Client {
         // Request a single page, which holds all keys of a client. Several pages would be read at different times, and
         // could not be checked as one snapshot.
         let prefix = key_prefix(owner_client);
-        let query = ListQuery { bucket: &self.bucket, prefix: &prefix, ..Default::default() };
+        let query = ListQuery { bucket: &self.shared.account.bucket, prefix: &prefix, ..Default::default() };
         let outcome = self.session.list_page(&query, None).await;
         self.shared.errors.record(&outcome);
 

@@ -1,6 +1,6 @@
 //! Tests the traffic clients against a correct store, and against stores with one defect each.
 
-use super::{TrafficClients, TrafficProfile, verify};
+use super::{TrafficClients, TrafficProfile};
 use crate::fake_store::{Defect, FakeStore};
 use bulkhead_loadtest::clock;
 use std::time::Duration;
@@ -8,14 +8,14 @@ use std::time::Duration;
 /// Runs the clients for a while, then the verification. Returns the first problem.
 async fn run_and_verify(defect: Defect) -> anyhow::Result<()> {
     let store = FakeStore::start(defect).await;
-    let traffic = TrafficClients::start(&store.target, "bucket", 3, 7, TrafficProfile::WideSizeRange);
+    let traffic = TrafficClients::start(&store.account(), 3, 7, TrafficProfile::WideSizeRange);
     clock::wait_until(Duration::from_secs(10), async || {
         traffic.write_acks.count_since_reset() > 300 || traffic.check_no_violations().is_err()
     })
     .await;
 
     traffic.check_no_violations()?;
-    let verify_stats = verify::verify_all_keys(&traffic, &store.target, "bucket").await?;
+    let verify_stats = traffic.verify().await?;
     assert!(verify_stats.objects > 10 && verify_stats.bytes > 0, "{verify_stats:?}");
     traffic.stop().await.map(|_| ())
 }

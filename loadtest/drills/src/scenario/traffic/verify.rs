@@ -1,18 +1,15 @@
 //! Verification after a round of a fault test: pauses the clients, and checks every key and every listing against the
 //! clients' ledgers (the histories of their writes).
 
-use super::{TrafficClients, TrafficProfile, key_prefix, read_key};
-use crate::{
-    limits::SCENARIO_REQUEST_TIMEOUT,
-    oracle::{ReadResult, WriteLedger},
-};
+use super::{ErrorCounts, SharedState, TrafficClients, key_prefix, read_key, signed_session};
+use crate::oracle::{OperationCounts, ReadResult};
 use bulkhead_loadtest::{
-    client::{ListQuery, Outcome, PayloadSigning, S3Target, Session},
+    client::ListQuery,
     clock,
     limits::{AVAILABILITY_TIMEOUT, POLL_INTERVAL},
 };
 use futures::future::try_join_all;
-use std::{collections::BTreeSet, sync::Arc};
+use std::{collections::BTreeSet, fmt};
 
 /// Totals of a verification.
 #[derive(Debug, Default, Clone, Copy)]
@@ -31,43 +28,72 @@ impl std::ops::AddAssign for VerifyStats {
     }
 }
 
-/// Verifies all keys and listings. All processes must be running, because a key that cannot be read counts as lost.
-///
-/// # Errors
-/// Reports the first key that is wrong or cannot be read.
-pub async fn verify_all_keys(
-    traffic: &TrafficClients,
-    target: &Arc<S3Target>,
-    bucket: &str,
-) -> anyhow::Result<VerifyStats> {
-    let _pause_guard = traffic.pause().await;
-    let verifications = traffic
-        .ledgers()
-        .iter()
-        .enumerate()
-        .map(|(client_number, ledger)| verify_client(client_number, ledger, target, bucket, traffic.profile()));
-
-    let mut total = VerifyStats::default();
-    for stats in try_join_all(verifications).await? {
-        total += stats;
+impl fmt::Display for VerifyStats {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { objects, bytes, absent_keys } = self;
+        write!(f, "{objects} objects ({} MiB) equal byte for byte, {absent_keys} keys correctly absent", bytes >> 20)
     }
-    Ok(total)
 }
 
-async fn verify_client(
-    client_number: usize,
-    ledger: &WriteLedger,
-    target: &Arc<S3Target>,
-    bucket: &str,
-    profile: TrafficProfile,
-) -> anyhow::Result<VerifyStats> {
-    let mut session = Session::new(target.clone(), PayloadSigning::Signed).with_timeout(SCENARIO_REQUEST_TIMEOUT);
+/// Everything that the clients did and verified.
+#[derive(Debug, Default)]
+pub struct TrafficTotals {
+    pub operation_counts: OperationCounts,
+    pub verify_stats: VerifyStats,
+}
+
+impl std::ops::AddAssign for TrafficTotals {
+    fn add_assign(&mut self, other: Self) {
+        self.operation_counts += other.operation_counts;
+        self.verify_stats += other.verify_stats;
+    }
+}
+
+impl fmt::Display for TrafficTotals {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let counts = &self.operation_counts;
+        writeln!(
+            f,
+            "  acknowledged: {} puts, {} deletes; unknown: {}; refused or never sent: {}",
+            counts.puts_acknowledged,
+            counts.deletes_acknowledged,
+            counts.writes_with_unknown_outcome,
+            counts.writes_rejected
+        )?;
+
+        let OperationCounts { reads_checked, listings_checked, .. } = counts;
+        writeln!(f, "  checked under load: {reads_checked} reads, {listings_checked} listings; none stale, none lost")?;
+        write!(f, "  verified at rest: {}", self.verify_stats)
+    }
+}
+
+impl TrafficClients {
+    /// Verifies all keys, listings and earlier responses. All processes must be running, because a key that cannot be
+    /// read counts as lost.
+    pub async fn verify(&self) -> anyhow::Result<VerifyStats> {
+        let _pause_guard = self.pause().await;
+        self.check_no_violations()?;
+
+        let mut total = VerifyStats::default();
+        let verifications = (0..self.shared.ledgers.len()).map(|client| verify_client(&self.shared, client));
+        for stats in try_join_all(verifications).await? {
+            total += stats;
+        }
+
+        *self.verify_stats.lock() += total;
+        Ok(total)
+    }
+}
+
+async fn verify_client(shared: &SharedState, client_number: usize) -> anyhow::Result<VerifyStats> {
+    let ledger = &shared.ledgers[client_number];
+    let mut session = signed_session(&shared.account);
     let mut stats = VerifyStats::default();
     for key in ledger.keys() {
         let deadline = clock::now() + AVAILABILITY_TIMEOUT;
         let (observed, bytes) = loop {
             let in_flight_read = ledger.begin_read(&key);
-            match read_key(&mut session, bucket, &key, profile).await.map_err(anyhow::Error::msg)? {
+            match read_key(&mut session, shared, &key, &ErrorCounts::default()).await.map_err(anyhow::Error::msg)? {
                 Some((observed, bytes)) => {
                     ledger.end_read(&key, &in_flight_read, observed).map_err(anyhow::Error::msg)?;
                     break (observed, bytes);
@@ -85,29 +111,16 @@ async fn verify_client(
         stats.bytes += bytes;
     }
 
-    verify_listing(client_number, ledger, &mut session, bucket).await?;
-    Ok(stats)
-}
-
-async fn verify_listing(
-    client_number: usize,
-    ledger: &WriteLedger,
-    session: &mut Session,
-    bucket: &str,
-) -> anyhow::Result<()> {
-    let deadline = clock::now() + AVAILABILITY_TIMEOUT;
-    let prefix = key_prefix(client_number);
     // Use small pages, so that page boundaries are checked too.
-    let query = ListQuery { bucket, prefix: &prefix, max_keys: Some(7), ..Default::default() };
-    loop {
+    let prefix = key_prefix(client_number);
+    let query = ListQuery { bucket: &shared.account.bucket, prefix: &prefix, max_keys: Some(7), delimiter: None };
+    let list = async || {
         let in_flight_listing = ledger.begin_list();
-        match session.list_all(&query).await {
-            Outcome::Ok(listing) => {
-                let keys: BTreeSet<String> = listing.objects.into_iter().map(|object| object.key).collect();
-                return ledger.end_list(&in_flight_listing, &keys).map_err(anyhow::Error::msg);
-            }
-            other if clock::now() > deadline => return other.require_ok("listing").map(|_| ()),
-            Outcome::Rejected(_) | Outcome::Unsent(_) | Outcome::Unknown(_) => tokio::time::sleep(POLL_INTERVAL).await,
-        }
-    }
+        anyhow::Ok((in_flight_listing, session.list_all(&query).await.require_ok("listing")?))
+    };
+
+    let (in_flight_listing, listing) = clock::retry(AVAILABILITY_TIMEOUT, list).await?;
+    let keys: BTreeSet<String> = listing.objects.into_iter().map(|object| object.key).collect();
+    ledger.end_list(&in_flight_listing, &keys).map_err(anyhow::Error::msg)?;
+    Ok(stats)
 }

@@ -1,33 +1,10 @@
-//! The common setup of a test scenario: a temporary local fleet with an account and a bucket. Can also wait until the
-//! cell has full redundancy.
+//! Checks that a cell has all copies of all chunks.
 
-use super::objects::BucketLocation;
-use crate::{
-    faults::ClusterOptions,
-    limits::{FULL_REDUNDANCY_TIMEOUT, MACHINE_FREE_BYTES_MIN, STATUS_POLL_INTERVAL},
-    service_under_test::{NewAccount, ServiceOptions, ServiceUnderTest},
-};
+use super::runner::{Fixture, poll};
+use crate::limits::FULL_REDUNDANCY_TIMEOUT;
 use bulkhead_api::CellStorage;
-use bulkhead_loadtest::{
-    client::S3Target,
-    clock,
-    fleet::{LocalCluster, ProcessInfo, ProcessRole},
-    machine,
-};
-use bulkhead_model::{AccountId, CellId, Timestamp, api::cell::NodeStorage};
-use rand::{SeedableRng as _, rngs::StdRng};
-use std::{sync::Arc, time::Duration};
-
-/// A cluster and the account that the scenario uses.
-pub struct ScenarioFixture {
-    pub service: ServiceUnderTest,
-    pub account: AccountId,
-    pub cluster: LocalCluster,
-    pub cell: CellId,
-    pub target: Arc<S3Target>,
-    pub bucket: String,
-    pub rng: StdRng,
-}
+use bulkhead_loadtest::clock;
+use bulkhead_model::{Timestamp, api::cell::NodeStorage};
 
 /// The background scans (census and scrub) that every node must have finished since a given time.
 #[derive(Debug, Clone, Copy)]
@@ -41,99 +18,30 @@ pub struct RequiredScans {
 }
 
 impl RequiredScans {
-    /// Requires a census and a scrub, both of which start now or later.
-    pub fn census_and_scrub_from_now() -> Self {
-        Self { since: Timestamp(clock::unix_millis()), census: true, scrub: true }
+    /// Requires a census that starts now or later.
+    pub fn census_from_now() -> Self {
+        Self { since: Timestamp(clock::unix_millis()), census: true, scrub: false }
     }
 }
 
-impl ScenarioFixture {
-    /// Starts the cluster.
-    ///
-    /// # Errors
-    /// Fails if the cluster does not start, or the free disk space is less than `required_bytes` plus
-    /// [`MACHINE_FREE_BYTES_MIN`].
-    pub async fn start(
-        service_options: &ServiceOptions,
-        cluster_options: ClusterOptions,
-        name: &str,
-        seed: u64,
-        required_bytes: u64,
-    ) -> anyhow::Result<Self> {
-        let service = service_options.start_private_cluster(cluster_options).await?;
-        machine::check_free_space(service.cluster.data_dir(), required_bytes.saturating_add(MACHINE_FREE_BYTES_MIN))?;
-
-        let NewAccount { target, cell, id: account, .. } = service.create_account(name).await?;
-        let bucket = super::create_unique_bucket(&target, name).await?;
-        println!("{name} in cell {cell}, bucket {bucket}, seed {seed}");
-
-        let cluster = service.cluster.clone();
-        Ok(Self { service, account, cluster, cell, target, bucket, rng: StdRng::seed_from_u64(seed) })
+impl Fixture {
+    /// Waits until every node has finished a new census, and reports no missing or damaged chunk copy.
+    pub async fn wait_for_full_redundancy(&self) -> anyhow::Result<CellStorage> {
+        self.watch_repair(RequiredScans::census_from_now(), |_| {}).await
     }
 
-    /// Runs `body`. If it fails, prints the cell's storage state and the logs.
-    ///
-    /// # Errors
-    /// Returns the error of `body`.
-    pub async fn run_with_diagnostics<T>(
-        &mut self,
-        body: impl AsyncFnOnce(&mut Self) -> anyhow::Result<T>,
-    ) -> anyhow::Result<T> {
-        let result = body(self).await;
-        if result.is_err() {
-            match self.cluster.cell_details(&self.cell).await {
-                Ok(details) => eprintln!("{:#?}", details.storage),
-                Err(error) => eprintln!("the cell cannot be shown: {error:#}"),
-            }
-            eprintln!("{}", self.service.log_tails());
-        }
-
-        result
-    }
-
-    /// The bucket, reached through the router.
-    pub fn bucket_location(&self) -> BucketLocation<'_> {
-        BucketLocation { target: &self.target, bucket: &self.bucket }
-    }
-
-    /// Returns the processes of the cell.
-    ///
-    /// # Errors
-    /// Fails if they cannot be listed.
-    pub async fn nodes(&self) -> anyhow::Result<Vec<ProcessInfo>> {
-        self.cluster.processes_with_role(ProcessRole::Cell, Some(&self.cell)).await
-    }
-
-    /// Waits until every node has finished `scans` and reports no missing or damaged chunk copy. `on_poll` is called
-    /// with each storage report of the cell. Returns the final report and the elapsed time.
-    ///
-    /// # Errors
-    /// Fails with the remaining problem after [`FULL_REDUNDANCY_TIMEOUT`].
-    pub async fn wait_for_full_redundancy(
+    /// Like [`Self::wait_for_full_redundancy`], for other scans. `on_poll` is called with each storage report.
+    pub async fn watch_repair(
         &self,
         scans: RequiredScans,
         mut on_poll: impl FnMut(&CellStorage),
-    ) -> anyhow::Result<(CellStorage, Duration)> {
-        let started_at = clock::now();
-        loop {
-            let remaining_problem = match self.cluster.cell_details(&self.cell).await {
-                Ok(details) => {
-                    on_poll(&details.storage);
-                    match redundancy_problem(&details.storage, scans) {
-                        None => return Ok((details.storage, clock::now() - started_at)),
-                        Some(problem) => problem,
-                    }
-                }
-                Err(error) => format!("{error:#}"),
-            };
-
-            let waited = clock::now() - started_at;
-            anyhow::ensure!(
-                waited < FULL_REDUNDANCY_TIMEOUT,
-                "the cell is not whole after {waited:?}: {remaining_problem}"
-            );
-            tokio::time::sleep(STATUS_POLL_INTERVAL).await;
-        }
+    ) -> anyhow::Result<CellStorage> {
+        let check = async || {
+            let storage = self.storage().await?;
+            on_poll(&storage);
+            redundancy_problem(&storage, scans).map_or(Ok(storage), |problem| Err(anyhow::Error::msg(problem)))
+        };
+        poll("the cell is not whole", FULL_REDUNDANCY_TIMEOUT, check).await
     }
 }
 
