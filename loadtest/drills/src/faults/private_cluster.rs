@@ -134,7 +134,7 @@ impl PrivateCluster {
         Self::start_with_modified_blueprint(binaries_dir, options, |_| ()).await
     }
 
-    /// Starts a cluster with further changes to the blueprint. Also returns its first cell, with fault injection allowed.
+    /// Starts a cluster with a modified blueprint. Also returns its first cell, with fault injection allowed.
     pub async fn start_with_tested_cell(
         options: ClusterOptions,
         modify_blueprint: impl FnOnce(&mut Blueprint),

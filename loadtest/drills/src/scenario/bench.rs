@@ -139,7 +139,7 @@ pub(super) async fn find_serving_node(account: &LoadAccount, processes: &[Proces
     None
 }
 
-/// Returns a worker with a few keys of its own. A reader first writes the objects that the PUT measurement did not reach.
+/// Returns a worker with a few keys of its own. A reader first writes the objects that are missing.
 async fn new_worker(account: &LoadAccount, prefix: String, bytes: u64, is_reader: bool) -> anyhow::Result<RequestLoop> {
     let key = move |number: u64| format!("{prefix}/{}", number % KEYS_PER_CLIENT);
     let mut client = account.client();

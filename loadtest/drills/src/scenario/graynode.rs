@@ -73,10 +73,11 @@ async fn run_scenario(fixture: &Fixture, options: &GrayNodeOptions) -> anyhow::R
         drop(paused_node);
         measure_phase(&probe_clients, "back", Duration::from_secs(8)).await;
 
+        let pause_duration = Duration::from_millis(options.slow_percent.min(99));
         let slowed_at = clock::now();
         tokio::select! {
             _ = measure_phase(&probe_clients, "slowed", Duration::from_secs(options.slow_seconds)) => {}
-            Err(error) = pause_intermittently(&node, Duration::from_millis(options.slow_percent.min(99))) => return Err(error),
+            Err(error) = pause_intermittently(&node, pause_duration) => return Err(error),
         }
         violations.extend(recovery_time_violation(&probe_clients, slowed_at, options.slow_seconds, &baseline));
         measure_phase(&probe_clients, "well", Duration::from_secs(6)).await;

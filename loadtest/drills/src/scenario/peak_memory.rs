@@ -56,17 +56,9 @@ impl PeakMemoryMonitor {
         let peaks = self.peak_bytes_by_process.lock();
         peaks.iter().map(|(name, bytes)| format!("{name} {} MiB", bytes >> 20)).collect::<Vec<_>>().join(", ")
     }
-
-    /// Checks that no peak exceeds `max_bytes`.
-    ///
-    /// # Errors
-    /// Reports the first process that exceeds the limit.
-    pub fn check_limit(&self, max_bytes: u64) -> anyhow::Result<()> {
-        check_limit(&self.peak_bytes_by_process.lock(), max_bytes)
-    }
 }
 
-/// Like [`PeakMemoryMonitor::check_limit`], but for the result of [`PeakMemoryMonitor::take_peaks`].
+/// Checks that no peak from [`PeakMemoryMonitor::take_peaks`] exceeds `max_bytes`.
 pub fn check_limit(peaks: &BTreeMap<String, u64>, max_bytes: u64) -> anyhow::Result<()> {
     for (name, bytes) in peaks {
         anyhow::ensure!(*bytes <= max_bytes, "{name} held {} MiB; {} MiB are allowed", bytes >> 20, max_bytes >> 20);

@@ -181,31 +181,22 @@ fn classify(outcome: Outcome<bulkhead_loadtest::client::PutResponse>) -> RaceOut
 /// round.
 async fn read_stored_writer(target: &Arc<S3Target>, bucket: &str, key: &str) -> anyhow::Result<u64> {
     let mut session = Session::new(target.clone(), PayloadSigning::Signed).with_timeout(REQUEST_TIMEOUT);
-    let deadline = clock::now() + READ_TIMEOUT;
-    loop {
-        let read = session.get(bucket, key).await;
-        let outcome = read
-            .and_then(async |download| {
-                let version = download.content_version.unwrap_or(0);
-                let expected = ObjectContent::new(key, version, CONTENT_BYTES);
-                download.verify(expected, 0).await.map(|result| result.map(|_| version))
-            })
-            .await;
+    let read = async || {
+        let download = session.get(bucket, key).await;
+        let outcome = download.and_then(async |download| {
+            let version = download.content_version.unwrap_or(0);
+            let expected = ObjectContent::new(key, version, CONTENT_BYTES);
+            download.verify(expected, 0).await.map(|result| result.map(|_| version))
+        });
 
-        match outcome {
-            Outcome::Ok(result) => return Ok(result?),
-            Outcome::Rejected(rejection) if rejection.code == "NoSuchKey" => return Ok(0),
-            Outcome::Rejected(rejection) if rejection.had_no_effect() => {
-                anyhow::bail!("reading {key} after the race: {rejection}")
-            }
-            other if clock::now() > deadline => {
-                other.require_ok("reading the key after the race")??;
-            }
-            Outcome::Rejected(_) | Outcome::Unsent(_) | Outcome::Unknown(_) => {
-                tokio::time::sleep(bulkhead_loadtest::limits::POLL_INTERVAL).await
-            }
+        // The outer error is retried, and the inner one is final.
+        match outcome.await {
+            Outcome::Rejected(rejection) if rejection.code == "NoSuchKey" => Ok(Ok(0)),
+            Outcome::Rejected(rejection) if rejection.had_no_effect() => Ok(Err(anyhow::anyhow!("{rejection}"))),
+            other => other.require_ok(key).map(|result| result.map_err(anyhow::Error::from)),
         }
-    }
+    };
+    clock::retry(READ_TIMEOUT, read).await.flatten().with_context(|| format!("reading {key} after the race"))
 }
 
 fn check_and_count_outcomes(outcomes: &[(u64, RaceOutcome)], stored_writer: u64) -> anyhow::Result<OutcomeCounts> {

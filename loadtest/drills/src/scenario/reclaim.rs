@@ -162,7 +162,7 @@ fn print_samples(label: &str, nodes: &BTreeMap<NodeId, NodeSample>) {
     }
 }
 
-/// Checks that every node holds exactly the chunks of the remaining objects, and that compaction has nothing left to do.
+/// Checks that every node holds exactly the chunks of the remaining objects, and that compaction has finished.
 fn check_reclaimed(storage: &CellStorage, remaining_chunks: u64) -> anyhow::Result<()> {
     anyhow::ensure!(storage.nodes.iter().all(|node| node.storage.is_some()), "a node does not answer");
     for NodeStorage { node, chunks, trash, extents, .. } in node_reports(storage) {

@@ -6,7 +6,8 @@
 //! | [`ProbeClients`](super::probe_clients::ProbeClients) send small requests at a steady rate | Errors and latency |
 //! | An [`ObjectSet`](super::objects::ObjectSet) is written once | Every object reads back unchanged |
 //!
-//! A fault is a future that uses [`crate::faults`] and undoes its damage. [`run_round`] combines the three parts.
+//! A fault is a future that uses [`crate::faults`] and undoes its damage. [`run_round`] runs it under traffic, and then
+//! checks every key.
 
 use super::traffic::TrafficClients;
 use crate::{
@@ -141,8 +142,8 @@ impl Fixture {
     }
 }
 
-/// Runs `fault` while the clients write, and verifies every key after writes have resumed. `fault` returns a description
-/// of what it did.
+/// Runs `fault` while the clients write, and verifies every key after writes have resumed. `fault` returns a
+/// description of what it did.
 pub async fn run_round(
     round: u32,
     traffic: &TrafficClients,
@@ -163,7 +164,8 @@ pub async fn run_round(
     steps.await.with_context(|| format!("round {round}"))
 }
 
-/// Calls `attempt` until it succeeds, and reports slow progress. After `timeout`, fails with `problem` and the last error.
+/// Calls `attempt` until it succeeds, and reports slow progress. After `timeout`, fails with `problem` and the last
+/// error.
 pub async fn poll<T>(
     problem: &str,
     timeout: Duration,

@@ -6,7 +6,7 @@
 //! They run on a thread with the lowest priority, so that their own CPU time does not distort the measurement.
 
 use super::{
-    peak_memory::PeakMemoryMonitor,
+    peak_memory::{self, PeakMemoryMonitor},
     probe_clients::{ProbeClients, p99_limit},
     runner::{Fixture, Scenario},
 };
@@ -165,7 +165,7 @@ async fn run_scenario(fixture: &Fixture, options: &SlowClientsOptions) -> anyhow
     );
 
     anyhow::ensure!(p99_with_slow_clients <= max_p99, "p99 grew from {baseline_p99:?} to {p99_with_slow_clients:?}");
-    memory_monitor.check_limit(SLOW_CLIENTS_RESIDENT_BYTES_MAX)?;
+    peak_memory::check_limit(&memory_monitor.take_peaks(), SLOW_CLIENTS_RESIDENT_BYTES_MAX)?;
     println!("slowclients passed");
     Ok(())
 }

@@ -104,8 +104,8 @@ impl Filler {
         Self { is_storage_full_error, rejections_by_message: RefCell::default() }
     }
 
-    /// Adds objects from several clients until each client has been rejected as full several times in a row. Returns the
-    /// number of acknowledged objects. `object_length` maps an object's number to its length.
+    /// Adds objects from several clients until each client has been rejected as full several times in a row. Returns
+    /// the number of acknowledged objects. `object_length` maps an object's number to its length.
     async fn write_until_full(
         &self,
         objects: &mut ObjectSet,
