@@ -14,7 +14,6 @@ use bulkhead_model::{
         control_plane::{AccountState, Quota},
     },
 };
-use std::str::FromStr;
 
 pub(super) async fn put_desired_state(
     admin: AdminState,

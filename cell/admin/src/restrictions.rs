@@ -27,7 +27,7 @@ use bulkhead_model::{
     },
     restrictions::Restrictions,
 };
-use bulkhead_raft_store::StoreError;
+use bulkhead_raft_store::{StoreError, record::append_unversioned};
 use std::collections::BTreeSet;
 
 pub(super) fn routes() -> Router<AdminState> {
