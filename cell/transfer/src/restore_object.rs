@@ -29,7 +29,7 @@ use bulkhead_cell_ops::{
 use bulkhead_model::{AccountId, Timestamp};
 use bulkhead_transfer::{
     backup::{ObjectEncryptionKey, ObjectLockCall, RestoreObject, RestoreObjectOutcome, parse_blob_id},
-    call::{ImportReceipt, TransferFailure},
+    call::TransferFailure,
 };
 use bytes::Bytes;
 use std::collections::BTreeMap;
