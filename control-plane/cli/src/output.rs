@@ -1,6 +1,5 @@
 //! Command output: text by default, or the API response with `--json`.
 
-use bulkhead_model::Timestamp;
 use serde::Serialize;
 use std::io;
 use unicode_width::UnicodeWidthStr as _;
