@@ -103,7 +103,7 @@ async fn check_job_access_revocations(fleet: &Fleet) {
         &nodes,
     );
 
-    cell_client.begin_replication().await.expect("the cell is up").expect("the cell knows the call");
+    cell_client.begin_replication().await.expect("the cell is up");
     write_and_expect_replica(fleet).await;
     assert_eq!(region_index(current_cell), region_index(fleet.current_cell(DESTINATION_ACCOUNT).await));
 
