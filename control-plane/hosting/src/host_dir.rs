@@ -30,6 +30,8 @@ use std::{
     path::{Path, PathBuf},
 };
 
+pub use bulkhead_service::durable::not_found_as_none;
+
 /// The host directory that the packaged service uses.
 pub const DEFAULT_DIR: &str = "/var/lib/bulkhead/host";
 
@@ -182,13 +184,6 @@ pub fn sorted_dir_entries(dir: &Path) -> Result<Vec<PathBuf>, HostError> {
     let mut entries = not_found_as_none(listing).map_err(io_error_at(dir))?.unwrap_or_default();
     entries.sort_unstable();
     Ok(entries)
-}
-
-pub fn not_found_as_none<T>(result: io::Result<T>) -> io::Result<Option<T>> {
-    match result {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-        result => result.map(Some),
-    }
 }
 
 /// Reads a text file without its byte order mark. Returns `None` if the file does not exist.

@@ -16,6 +16,17 @@ pub const PRIVATE_MODE: u32 = 0o600;
 /// The mode of a file whose permissions the umask decides.
 pub const DEFAULT_MODE: u32 = 0o666;
 
+/// Converts the error of a missing file to `None`.
+///
+/// # Errors
+/// Returns every other error.
+pub fn not_found_as_none<T>(result: io::Result<T>) -> io::Result<Option<T>> {
+    match result {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        result => result.map(Some),
+    }
+}
+
 /// Creates or replaces a file. The new content is on stable storage when this returns.
 ///
 /// # Errors

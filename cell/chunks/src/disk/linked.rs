@@ -16,7 +16,7 @@ use crate::{
 };
 use arc_swap::ArcSwapOption;
 use bulkhead_model::NodeId;
-use bulkhead_service::{durable_dir, env::Rng};
+use bulkhead_service::{durable::not_found_as_none, durable_dir, env::Rng};
 use parking_lot::Mutex;
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -80,7 +80,7 @@ impl ExtentSymlinks {
 
             // Skip a link that has disappeared, because other disks may rename and remove their links during the scan.
             if entry.file_type()?.is_symlink()
-                && let Some(target) = none_if_not_found(fs::read_link(entry.path()))?
+                && let Some(target) = not_found_as_none(fs::read_link(entry.path()))?
                 && let (Some(dir), Some(file)) = (target.parent(), target.file_name())
             {
                 links_by_dir.entry(self.dir.join(dir)).or_default().insert(name, file.to_string_lossy().into_owned());
@@ -117,7 +117,7 @@ impl ExtentSymlinks {
         let source = RealDisk::open(from)?;
         let owner_marker = to.join(self.owner_marker_name()?);
         if !owner_marker.try_exists()?
-            && none_if_not_found(fs::read_dir(to))?.is_some_and(|mut entries| entries.next().is_some())
+            && not_found_as_none(fs::read_dir(to))?.is_some_and(|mut entries| entries.next().is_some())
         {
             return Err(io::Error::other(format!("{} has files that this node did not write", to.display())));
         }
@@ -161,7 +161,7 @@ impl ExtentSymlinks {
     }
 
     fn remove(&self, name: &str) -> io::Result<()> {
-        none_if_not_found(fs::remove_file(self.dir.join(name))).map(drop)
+        not_found_as_none(fs::remove_file(self.dir.join(name))).map(drop)
     }
 
     fn sync(&self) -> io::Result<()> {
@@ -327,7 +327,7 @@ impl Disk for LinkedDisk {
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
         let target_name = self.target_file_name(from)?;
-        if none_if_not_found(fs::rename(self.links.dir.join(from), self.links.dir.join(to)))?.is_none() {
+        if not_found_as_none(fs::rename(self.links.dir.join(from), self.links.dir.join(to)))?.is_none() {
             self.create_link(to, &target_name)?;
         }
 
@@ -341,7 +341,7 @@ impl Disk for LinkedDisk {
     fn remove(&self, name: &str) -> io::Result<()> {
         let disk = self.disk()?;
         disk.check_present()?;
-        none_if_not_found(disk.remove(&self.target_file_name(name)?))?;
+        not_found_as_none(disk.remove(&self.target_file_name(name)?))?;
         disk.sync_directory()?;
         self.link_targets.lock().remove(name);
         self.links.remove(name)
@@ -366,11 +366,4 @@ impl Disk for LinkedDisk {
 
 fn is_random_extent_file_name(file: &str) -> bool {
     file.len() == 32 && file.bytes().all(|byte| byte.is_ascii_hexdigit())
-}
-
-fn none_if_not_found<T>(result: io::Result<T>) -> io::Result<Option<T>> {
-    match result {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-        other => other.map(Some),
-    }
 }

@@ -4,6 +4,7 @@
 
 use bulkhead_cell_limits::journals::JOURNAL_FILE_TARGET_BYTES;
 use bulkhead_model::Timestamp;
+use bulkhead_service::durable::not_found_as_none;
 use parking_lot::Mutex;
 use serde::Serialize;
 use std::{
@@ -145,7 +146,7 @@ impl Journal {
     /// All files, the oldest first.
     pub fn files(&self) -> io::Result<Vec<JournalFile>> {
         let mut files = Vec::new();
-        for entry in ignore_not_found(fs::read_dir(&self.dir))?.into_iter().flatten() {
+        for entry in not_found_as_none(fs::read_dir(&self.dir))?.into_iter().flatten() {
             let path = entry?.path();
             let started_at = path.file_name().and_then(|name| name.to_str()?.strip_suffix(".jsonl")?.parse().ok());
             files.extend(started_at.map(|started_at| JournalFile { started_at: Timestamp(started_at), path }));
@@ -160,7 +161,7 @@ impl Journal {
         let mut total_bytes = 0;
         let mut deleted_bytes = 0;
         for (newer_file_count, file) in self.files()?.iter().rev().enumerate() {
-            let len = ignore_not_found(fs::metadata(&file.path))?.map_or(0, |metadata| metadata.len());
+            let len = not_found_as_none(fs::metadata(&file.path))?.map_or(0, |metadata| metadata.len());
             total_bytes += len;
             if newer_file_count > 0 && (total_bytes > bytes_max || len == 0) {
                 file.remove()?;
@@ -186,7 +187,7 @@ impl JournalFile {
     /// # Errors
     /// Fails if the file cannot be read.
     pub fn read(&self) -> io::Result<String> {
-        let mut bytes = ignore_not_found(fs::read(&self.path))?.unwrap_or_default();
+        let mut bytes = not_found_as_none(fs::read(&self.path))?.unwrap_or_default();
         bytes.truncate(bytes.iter().rposition(|byte| *byte == b'\n').map_or(0, |end| end + 1));
         Ok(String::from_utf8(bytes).unwrap_or_else(|error| String::from_utf8_lossy(error.as_bytes()).into_owned()))
     }
@@ -194,14 +195,7 @@ impl JournalFile {
     /// # Errors
     /// Fails if the file exists and cannot be removed.
     pub fn remove(&self) -> io::Result<()> {
-        ignore_not_found(fs::remove_file(&self.path)).map(drop)
-    }
-}
-
-fn ignore_not_found<T>(result: io::Result<T>) -> io::Result<Option<T>> {
-    match result {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-        other => other.map(Some),
+        not_found_as_none(fs::remove_file(&self.path)).map(drop)
     }
 }
 

@@ -8,7 +8,11 @@ use super::{
 use crate::limits::backups::{LISTED_NAMES_MAX, READ_BYTES_MAX};
 use bulkhead_api::BackupTarget;
 use bulkhead_model::Timestamp;
-use bulkhead_service::{Env, durable, durable_dir};
+use bulkhead_service::{
+    Env,
+    durable::{self, not_found_as_none},
+    durable_dir,
+};
 use bytes::Bytes;
 use std::{
     fs::{self, File},
@@ -113,7 +117,7 @@ impl TargetStore {
                     Ok(bytes.into())
                 };
 
-                run_file_operation(env, root.join(name), move |path| none_if_not_found(read(path))).await
+                run_file_operation(env, root.join(name), move |path| not_found_as_none(read(path))).await
             }
         }
     }
@@ -127,7 +131,7 @@ impl TargetStore {
                 let entry_name =
                     |entry: io::Result<fs::DirEntry>| Ok(entry?.file_name().to_string_lossy().into_owned());
                 let list = move |path: &Path| {
-                    none_if_not_found(fs::read_dir(path))?
+                    not_found_as_none(fs::read_dir(path))?
                         .into_iter()
                         .flatten()
                         .take(LISTED_NAMES_MAX + 1)
@@ -159,7 +163,7 @@ impl TargetStore {
         match self {
             Self::Bucket(bucket) => bucket.remove_all(name).await,
             Self::Directory(root, env) => {
-                run_file_operation(env, root.join(name), |path| none_if_not_found(fs::remove_file(path)))
+                run_file_operation(env, root.join(name), |path| not_found_as_none(fs::remove_file(path)))
                     .await
                     .map(drop)
             }
@@ -170,17 +174,10 @@ impl TargetStore {
         match self {
             Self::Bucket(bucket) => bucket.remove_all(prefix).await,
             Self::Directory(root, env) => {
-                run_file_operation(env, root.join(prefix), |path| none_if_not_found(fs::remove_dir_all(path)))
+                run_file_operation(env, root.join(prefix), |path| not_found_as_none(fs::remove_dir_all(path)))
                     .await
                     .map(drop)
             }
         }
-    }
-}
-
-fn none_if_not_found<T>(result: io::Result<T>) -> io::Result<Option<T>> {
-    match result {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-        other => other.map(Some),
     }
 }
