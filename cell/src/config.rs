@@ -100,7 +100,8 @@ impl Validate for EndpointFile {
 }
 
 impl DocumentedConfig for ConfigFile {
-    const SAMPLES: &[&str] = &[r#"
+    const SAMPLES: &[&str] = &[bulkhead_service::with_common_tables!(
+        r#"
 cell = "c1"
 node = 1
 az = "az-a"
@@ -139,19 +140,8 @@ http2 = false
 [endpoint.trusted_proxies]
 x_forwarded_for = []
 proxy_protocol = []
-
-[telemetry]
-log = "info"
-format = "json"
-otlp_endpoint = "http://127.0.0.1:4318"
-otlp_ca_file = "/etc/bulkhead/otlp-ca.pem"
-otlp_headers_file = "/etc/bulkhead/otlp.headers"
-
-[tls]
-certificate = "/etc/bulkhead/tls/own.crt"
-key = "/etc/bulkhead/tls/own.key"
-ca = "/etc/bulkhead/tls/ca.crt"
-"#];
+"#
+    )];
 }
 
 impl ConfigFile {

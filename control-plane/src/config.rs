@@ -224,7 +224,8 @@ fn default_session_minutes() -> u64 {
 
 impl DocumentedConfig for Config {
     const SAMPLES: &[&str] = &[
-        r#"
+        bulkhead_service::with_common_tables!(
+            r#"
 node = 1
 az = "az-a"
 data = "/var/lib/bulkhead/control-plane"
@@ -296,19 +297,8 @@ acme_challenge_cname = "_acme-challenge.example.org"
 hand = 2
 ttl_seconds = 60
 routers = [{ name = "router-1", address = "192.0.2.1" }, { name = "router-2", address = "192.0.2.2" }]
-
-[telemetry]
-log = "info"
-format = "json"
-otlp_endpoint = "http://127.0.0.1:4318"
-otlp_ca_file = "/etc/bulkhead/otlp-ca.pem"
-otlp_headers_file = "/etc/bulkhead/otlp.headers"
-
-[tls]
-certificate = "/etc/bulkhead/tls/own.crt"
-key = "/etc/bulkhead/tls/own.key"
-ca = "/etc/bulkhead/tls/ca.crt"
-"#,
+"#
+        ),
         r#"
 node = 1
 az = "az-a"

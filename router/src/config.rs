@@ -168,7 +168,8 @@ impl Config {
 }
 
 impl DocumentedConfig for Config {
-    const SAMPLES: &[&str] = &[r#"
+    const SAMPLES: &[&str] = &[bulkhead_service::with_common_tables!(
+        r#"
 data = "/var/lib/bulkhead/router"
 s3 = "0.0.0.0:9000"
 admin = "127.0.0.1:9001"
@@ -208,19 +209,8 @@ providers = [{ name = "Company", issuer = "https://id.example.org", client_id = 
 [trusted_proxies]
 x_forwarded_for = []
 proxy_protocol = []
-
-[telemetry]
-log = "info"
-format = "json"
-otlp_endpoint = "http://127.0.0.1:4318"
-otlp_ca_file = "/etc/bulkhead/otlp-ca.pem"
-otlp_headers_file = "/etc/bulkhead/otlp.headers"
-
-[tls]
-certificate = "/etc/bulkhead/tls/own.crt"
-key = "/etc/bulkhead/tls/own.key"
-ca = "/etc/bulkhead/tls/ca.crt"
-"#];
+"#
+    )];
 }
 
 impl Validate for Config {

@@ -40,26 +40,16 @@ pub struct Config {
 }
 
 impl DocumentedConfig for Config {
-    const SAMPLES: &[&str] = &[r#"
+    const SAMPLES: &[&str] = &[bulkhead_service::with_common_tables!(
+        r#"
 name = "worker-1"
 region = "us-east-1"
 admin = "127.0.0.1:9008"
 control_plane = ["127.0.0.1:9002"]
 token_file = "/etc/bulkhead/worker.token"
 plain_http = false
-
-[telemetry]
-log = "info"
-format = "json"
-otlp_endpoint = "http://127.0.0.1:4318"
-otlp_ca_file = "/etc/bulkhead/otlp-ca.pem"
-otlp_headers_file = "/etc/bulkhead/otlp.headers"
-
-[tls]
-certificate = "/etc/bulkhead/tls/own.crt"
-key = "/etc/bulkhead/tls/own.key"
-ca = "/etc/bulkhead/tls/ca.crt"
-"#];
+"#
+    )];
 }
 
 impl Validate for Config {

@@ -37,26 +37,16 @@ pub struct Config {
 }
 
 impl DocumentedConfig for Config {
-    const SAMPLES: &[&str] = &[r#"
+    const SAMPLES: &[&str] = &[bulkhead_service::with_common_tables!(
+        r#"
 data = "/var/lib/bulkhead/dns"
 listen = ["127.0.0.1:53"]
 admin = "127.0.0.1:9007"
 control_plane = ["127.0.0.1:9002"]
 control_plane_token_file = "/etc/bulkhead/machine.token"
 plain_http = false
-
-[telemetry]
-log = "info"
-format = "json"
-otlp_endpoint = "http://127.0.0.1:4318"
-otlp_ca_file = "/etc/bulkhead/otlp-ca.pem"
-otlp_headers_file = "/etc/bulkhead/otlp.headers"
-
-[tls]
-certificate = "/etc/bulkhead/tls/own.crt"
-key = "/etc/bulkhead/tls/own.key"
-ca = "/etc/bulkhead/tls/ca.crt"
-"#];
+"#
+    )];
 }
 
 impl Validate for Config {

@@ -31,6 +31,29 @@ pub trait DocumentedConfig: DeserializeOwned + Validate + JsonSchema {
     const SAMPLES: &[&str];
 }
 
+/// Appends the tables that every server has to a [sample configuration](DocumentedConfig::SAMPLES).
+#[macro_export]
+macro_rules! with_common_tables {
+    ($sample:literal) => {
+        concat!(
+            $sample,
+            r#"
+[telemetry]
+log = "info"
+format = "json"
+otlp_endpoint = "http://127.0.0.1:4318"
+otlp_ca_file = "/etc/bulkhead/otlp-ca.pem"
+otlp_headers_file = "/etc/bulkhead/otlp.headers"
+
+[tls]
+certificate = "/etc/bulkhead/tls/own.crt"
+key = "/etc/bulkhead/tls/own.key"
+ca = "/etc/bulkhead/tls/ca.crt"
+"#
+        )
+    };
+}
+
 /// The reason why a configuration file cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum ConfigError {
