@@ -7,6 +7,7 @@ pub mod access;
 pub mod auth;
 pub mod buffers;
 pub mod build;
+pub mod cipher;
 pub mod client;
 pub mod config;
 pub mod delegation;

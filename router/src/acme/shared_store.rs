@@ -10,19 +10,16 @@ use crate::{limits::ACME_SHARED_STATE_TIMEOUT, routing::FleetMembership};
 use anyhow::Context as _;
 use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
 use bulkhead_model::api::control_plane::{AcmeState, DnsChallenge, ReplaceAcmeState};
-use bulkhead_service::{client::FailoverClient, env::Rng};
+use bulkhead_service::{cipher::RecordCipher, client::FailoverClient, env::Rng};
 use http::{Method, StatusCode};
-use ring::{
-    aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey},
-    hmac,
-};
+use ring::hmac;
 use std::{collections::BTreeSet, sync::Arc};
 
 pub struct SharedStore {
     /// The id under which the control plane stores the state. It is the same for all routers with the same ACME account
     /// key, CA and set of host names.
     pub id: String,
-    key: LessSafeKey,
+    cipher: RecordCipher,
     control_plane: FailoverClient,
     fleet_membership: Arc<FleetMembership>,
 }
@@ -38,8 +35,8 @@ impl SharedStore {
         let ca_and_names = format!("{} {}", config.directory, Vec::from_iter(names).join(" "));
         let secret = hmac::Key::new(hmac::HMAC_SHA256, keys.pkcs8.secret_pkcs8_der());
         let derive = |purpose: &str| hmac::sign(&secret, format!("bulkhead acme {purpose} {ca_and_names}").as_bytes());
-        let key = UnboundKey::new(&AES_256_GCM, derive("key").as_ref()).expect("SHA-256 has 32 bytes");
-        Self { id: URL_SAFE_NO_PAD.encode(derive("id")), key: LessSafeKey::new(key), control_plane, fleet_membership }
+        let cipher = RecordCipher::new(derive("key").as_ref().try_into().expect("SHA-256 has 32 bytes"));
+        Self { id: URL_SAFE_NO_PAD.encode(derive("id")), cipher, control_plane, fleet_membership }
     }
 
     /// Merges the shared state into `local`, applies `change`, and stores the result. Returns false without applying
@@ -97,20 +94,13 @@ impl SharedStore {
     }
 
     fn encrypt(&self, state: &CertificateState, rng: &Rng) -> anyhow::Result<String> {
-        let mut nonce = [0; NONCE_LEN];
-        let mut bytes = serde_json::to_vec(state)?;
-        rng.fill(&mut nonce);
-        let encrypted =
-            self.key.seal_in_place_append_tag(Nonce::assume_unique_for_key(nonce), Aad::empty(), &mut bytes);
-        encrypted.ok().context("the ACME state cannot be encrypted")?;
-        Ok(URL_SAFE_NO_PAD.encode([nonce.as_slice(), bytes.as_slice()].concat()))
+        Ok(URL_SAFE_NO_PAD.encode(self.cipher.encrypt(rng, "", &serde_json::to_vec(state)?)))
     }
 
     fn decrypt(&self, encrypted: &str) -> anyhow::Result<CertificateState> {
-        let state = URL_SAFE_NO_PAD.decode(encrypted).ok().and_then(|mut bytes| {
-            let (nonce, rest) = bytes.split_first_chunk_mut::<NONCE_LEN>()?;
-            let plaintext = self.key.open_in_place(Nonce::assume_unique_for_key(*nonce), Aad::empty(), rest).ok()?;
-            serde_json::from_slice::<CertificateState>(plaintext).ok()
+        let state = URL_SAFE_NO_PAD.decode(encrypted).ok().and_then(|record| {
+            let plaintext = self.cipher.decrypt("", &record)?;
+            serde_json::from_slice::<CertificateState>(&plaintext).ok()
         });
         state.context("the ACME state in the directory is damaged, or was not written by a router")
     }

@@ -7,26 +7,18 @@ use crate::{
 };
 use bulkhead_hosting::host_config::{DIR_NAME, DistributedConfig, HostConfig, Recipients, load_received};
 use bulkhead_raft_store::StateReader;
-use bulkhead_service::env::Rng;
-use ring::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
+use bulkhead_service::{cipher::RecordCipher, env::Rng};
 use std::sync::Arc;
 
 impl HostProvisioner {
     /// Returns the keys of the configuration. The first one encrypts.
-    fn host_config_keys(&self, view: &dyn StateReader) -> Result<Vec<LessSafeKey>, ProvisionError> {
-        let to_cipher = |key: &[u8; 32]| LessSafeKey::new(UnboundKey::new(&AES_256_GCM, key).expect("32 bytes"));
-        Ok(self.fleet_key(view)?.host_config_keys().iter().map(to_cipher).collect())
+    fn host_config_keys(&self, view: &dyn StateReader) -> Result<Vec<RecordCipher>, ProvisionError> {
+        Ok(self.fleet_key(view)?.host_config_keys().iter().map(RecordCipher::new).collect())
     }
 
     pub fn encrypt_host_config(&self, config: &HostConfig, rng: &Rng) -> Result<Vec<u8>, ProvisionError> {
-        let mut nonce = [0; NONCE_LEN];
-        rng.fill(&mut nonce);
-
-        let mut data = serde_json::to_vec(config).expect("plain data with string keys");
-        self.host_config_keys(&self.directory.local_view())?[0]
-            .seal_in_place_append_tag(Nonce::assume_unique_for_key(nonce), Aad::empty(), &mut data)
-            .expect("the size of a request is within the limit of AES-GCM");
-        Ok([&nonce[..], &data].concat())
+        let json = serde_json::to_vec(config).expect("plain data with string keys");
+        Ok(self.host_config_keys(&self.directory.local_view())?[0].encrypt(rng, "", &json))
     }
 
     /// Returns the current configuration, or `None` if the hosts have never been configured.
@@ -36,10 +28,8 @@ impl HostProvisioner {
         if cached.as_ref().is_none_or(|cached| cached.changed_at != changed_at) {
             let encrypted = read::host_config::encrypted(view)?;
             let config = self.host_config_keys(view)?.iter().find_map(|key| {
-                let mut encrypted = encrypted.clone()?;
-                let (nonce, data) = encrypted.0.split_first_chunk_mut::<NONCE_LEN>()?;
-                let json = key.open_in_place(Nonce::assume_unique_for_key(*nonce), Aad::empty(), data).ok()?;
-                serde_json::from_slice(json).ok()
+                let json = key.decrypt("", &encrypted.as_ref()?.0)?;
+                serde_json::from_slice(&json).ok()
             });
             let config = config.ok_or(ProvisionError::HostConfigUnreadable)?;
             *cached = Some(Arc::new(DistributedConfig { changed_at, config }));

@@ -2,8 +2,9 @@
 //!
 //! The files are numbered, and are never removed. They have a key of their own, which workers do not get.
 
-use super::{BackupError, BackupRepository, cipher::RecordCipher, days};
+use super::{BackupError, BackupRepository, days};
 use crate::limits::backups::{AUDIT_FILE_BYTES_MAX, AUDIT_FILES_PER_FOLDER};
+use bulkhead_service::cipher::RecordCipher;
 use bytes::Bytes;
 use sha2::{Digest as _, Sha256};
 

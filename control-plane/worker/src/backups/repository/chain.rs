@@ -6,7 +6,6 @@
 
 use super::{
     BackupError, BackupRepository,
-    cipher::{ENCRYPTION_OVERHEAD_BYTES, RecordCipher},
     signatures::{self, BackupSignature},
 };
 use crate::limits::backups::{
@@ -14,6 +13,7 @@ use crate::limits::backups::{
 };
 use bulkhead_api::BackupPoint;
 use bulkhead_model::{AccountId, CellId, Epoch, Timestamp};
+use bulkhead_service::cipher::{ENCRYPTION_OVERHEAD_BYTES, RecordCipher};
 use bulkhead_transfer::{
     backup::Catalogue,
     call::{AccountDigests, Blob, Chunk},

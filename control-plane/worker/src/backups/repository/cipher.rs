@@ -1,17 +1,9 @@
-//! Derives backup keys, and encrypts the *records* of which backup files consist (chunks, pages of metadata and
-//! headers) with AES-256-GCM. Each *chain* (a full backup and its incremental backups) has its own keys. Performs no
-//! I/O.
+//! Derives the keys that encrypt the *records* of which backup files consist (chunks, pages of metadata and headers).
+//! Each *chain* (a full backup and its incremental backups) has its own keys. Performs no I/O.
 
-use bulkhead_service::{env::Rng, secret_file::SecretFile};
+use bulkhead_service::secret_file::SecretFile;
 use bulkhead_transfer::backup::BackupKey;
-use bytes::Bytes;
-use ring::{
-    aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey},
-    hkdf::{HKDF_SHA256, Prk},
-};
-
-/// The bytes that encryption adds to a record: a leading nonce and a trailing tag.
-pub const ENCRYPTION_OVERHEAD_BYTES: u64 = 12 + 16;
+use ring::hkdf::{HKDF_SHA256, Prk};
 
 /// Precedes the fingerprint of the master key in the name of a chain that does not use the original key.
 const KEY_MARKER: &str = "-key";
@@ -104,39 +96,5 @@ fn find_master_key<'k>(keys: &'k [MasterKey], path: &str) -> Option<&'k MasterKe
     match path.split_once(KEY_MARKER) {
         Some((_, rest)) => keys.iter().find(|key| rest.starts_with(&key.fingerprint())),
         None => keys.last(),
-    }
-}
-
-/// Encrypts records. Each record's `label` is authenticated, so records cannot be swapped.
-pub struct RecordCipher(LessSafeKey);
-
-impl RecordCipher {
-    pub fn new(key: &[u8; 32]) -> Self {
-        Self(LessSafeKey::new(UnboundKey::new(&AES_256_GCM, key).expect("a key of 32 bytes")))
-    }
-
-    /// Appends a record to `file`.
-    pub fn encrypt_into(&self, rng: &Rng, label: &str, plaintext: &[u8], file: &mut Vec<u8>) {
-        let mut nonce = [0; NONCE_LEN];
-        rng.fill(&mut nonce);
-        file.extend_from_slice(&nonce);
-
-        let start = file.len();
-        file.extend_from_slice(plaintext);
-        let tag = self.0.seal_in_place_separate_tag(
-            Nonce::assume_unique_for_key(nonce),
-            Aad::from(label),
-            &mut file[start..],
-        );
-
-        file.extend_from_slice(tag.expect("a record is far below the AES-GCM limit of 64 GiB").as_ref());
-    }
-
-    pub fn decrypt(&self, label: &str, record: &[u8]) -> Option<Bytes> {
-        let (nonce, rest) = record.split_first_chunk()?;
-        let mut bytes = rest.to_vec();
-        let len = self.0.open_in_place(Nonce::assume_unique_for_key(*nonce), Aad::from(label), &mut bytes).ok()?.len();
-        bytes.truncate(len);
-        Some(bytes.into())
     }
 }

@@ -1,9 +1,10 @@
 //! Stores an account's latest restrictions (revocations of access) next to its backup chains, so that they also apply
 //! when an earlier backup is restored.
 
-use super::{BackupError, BackupRepository, Chain, cipher::RecordCipher};
+use super::{BackupError, BackupRepository, Chain};
 use crate::limits::backups::{RESTRICTIONS_FILES_KEPT, RESTRICTIONS_FILES_PER_CHAIN_MAX, RESTRICTIONS_WRITE_ATTEMPTS};
 use bulkhead_model::{AccountId, restrictions::Restrictions};
+use bulkhead_service::cipher::RecordCipher;
 
 const RESTRICTIONS_FILE_SUFFIX: &str = ".restrictions";
 
