@@ -95,11 +95,6 @@ impl DeltaWriter {
         }
     }
 
-    /// The encoded size of the delta so far, without the pending step.
-    pub fn encoded_len(&self) -> usize {
-        self.frames.len()
-    }
-
     pub fn finish(mut self) -> Vec<u8> {
         self.flush_and_start_step(None);
         self.frames
