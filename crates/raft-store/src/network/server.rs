@@ -215,15 +215,9 @@ async fn latency_probe(State(server): ServerState, request: Request) -> Result<B
     respond(request, handler).await
 }
 
-/// Returns the read index to a follower. The request normally contains the follower's vote, but older builds send an
-/// empty message.
+/// Returns the read index to a follower, which sends its vote.
 async fn read_index(State(server): ServerState, request: Request) -> Result<Bytes, ErrorResponse> {
-    let message = read_body(request).await?;
-    let has_no_vote = message.len() <= 1;
-    let follower_vote =
-        if has_no_vote { wire::decode(&message).map(|()| None) } else { wire::decode(&message).map(Some) };
-    let follower_vote = follower_vote.map_err(|error| ErrorResponse(StatusCode::BAD_REQUEST, error.to_string()))?;
-    wire::encode(&server.leader_ops.read_index(follower_vote).await.map_err(unavailable)?).map_err(unavailable)
+    respond(request, |follower_vote| server.leader_ops.read_index(Some(follower_vote))).await
 }
 
 /// Returns this node's current vote. The leader uses it to confirm that it is still the leader before it serves a read.
