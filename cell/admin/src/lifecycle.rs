@@ -78,21 +78,13 @@ mod tests {
     use super::*;
     use bulkhead_cell_index::{
         command::{BucketChange, Command},
-        lifecycle::{LifecycleRule, ObjectFilter, TransitionMinSize},
+        lifecycle::{LifecycleRule, TransitionMinSize},
     };
     use bulkhead_index_testing::{TestIndex, account};
 
     fn create_bucket_with_rules(test_index: &mut TestIndex, name: &str, owner: u64) -> BucketId {
         let bucket = test_index.create_bucket(name, owner);
-        let rule = LifecycleRule {
-            id: "old".into(),
-            is_enabled: true,
-            filter: ObjectFilter::default(),
-            expiration: None,
-            noncurrent_expiration: None,
-            abort_uploads_after_days: Some(1),
-            transitions: Vec::new(),
-        };
+        let rule = LifecycleRule { abort_uploads_after_days: Some(1), ..LifecycleRule::new("old".into()) };
 
         let change =
             BucketChange::Lifecycle { rules: vec![rule], transition_min_size: TransitionMinSize::AllClasses128K };

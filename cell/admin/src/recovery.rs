@@ -91,13 +91,7 @@ async fn start_recovery(
 ) -> Result<(), AdminError> {
     let command = Command::Recovery(RecoveryCommand::Begin { at: recovered_at, expelled_nodes: expelled });
     // The command's timestamp is zero, so it is applied at the time of the last change in the surviving index.
-    let envelope = CommandEnvelope {
-        proposed_at: Timestamp::default(),
-        request_id: None,
-        routed_account_and_epoch: None,
-        request_details: None,
-        command,
-    };
+    let envelope = CommandEnvelope::new(Timestamp::default(), command);
     tracing::warn!(term, "recovering the cell from this node's index");
     admin
         .await_membership_change(admin.index.replica().recover_as_sole_voter(

@@ -100,6 +100,24 @@ pub struct BucketState {
     pub metering_bucket_id: Option<BucketId>,
 }
 
+impl BucketState {
+    /// The state of an empty bucket with default settings.
+    pub fn new(owner: AccountId, name: String) -> Self {
+        Self {
+            owner,
+            name,
+            usage: Usage::default(),
+            upload_count: 0,
+            mode: BucketMode::default(),
+            version_counter: 0,
+            last_lifecycle_revision: 0,
+            storage_meter: StorageMeter::default(),
+            has_default_kms_key: false,
+            metering_bucket_id: None,
+        }
+    }
+}
+
 /// The progress of the cell's lifecycle pass, the daily scan that applies the lifecycle rules of all buckets.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LifecyclePass {

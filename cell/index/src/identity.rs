@@ -43,6 +43,23 @@ pub struct Identity {
     pub role: Option<Role>,
 }
 
+impl Identity {
+    /// Creates an identity at the root path, without tags or permissions.
+    pub fn new(name: String, id: String, created_at: Timestamp) -> Self {
+        Self {
+            name,
+            id,
+            path: "/".into(),
+            created_at,
+            tags: Tags::new(),
+            inline_policies: Vec::new(),
+            attached_policies: Vec::new(),
+            groups: Vec::new(),
+            role: None,
+        }
+    }
+}
+
 /// The fields that only roles have.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Role {

@@ -41,6 +41,21 @@ pub struct LifecycleRule {
     pub transitions: Vec<Transition>,
 }
 
+impl LifecycleRule {
+    /// Creates an enabled rule that matches every object and has no actions.
+    pub fn new(id: String) -> Self {
+        Self {
+            id,
+            is_enabled: true,
+            filter: ObjectFilter::default(),
+            expiration: None,
+            noncurrent_expiration: None,
+            abort_uploads_after_days: None,
+            transitions: Vec::new(),
+        }
+    }
+}
+
 /// Selects the objects to which a rule applies. An empty filter selects all objects.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ObjectFilter {
@@ -283,15 +298,7 @@ mod tests {
 
     fn rule(id: &str, prefix: &str, expiration: Option<Expiration>) -> LifecycleRule {
         let filter = ObjectFilter { prefix: Some(prefix.into()), ..ObjectFilter::default() };
-        LifecycleRule {
-            id: id.into(),
-            is_enabled: true,
-            filter,
-            expiration,
-            noncurrent_expiration: None,
-            abort_uploads_after_days: None,
-            transitions: Vec::new(),
-        }
+        LifecycleRule { filter, expiration, ..LifecycleRule::new(id.into()) }
     }
 
     fn lifecycle_with(rules: Vec<LifecycleRule>) -> Lifecycle {

@@ -45,15 +45,10 @@ impl Fixture {
             kind,
             name: name.into(),
             identity: Some(identity::Identity {
-                name: name.into(),
-                id: name.into(),
-                path: "/".into(),
-                created_at: Timestamp(1),
-                tags: Vec::new(),
                 inline_policies,
                 attached_policies,
                 groups,
-                role: None,
+                ..identity::Identity::new(name.into(), name.into(), Timestamp(1))
             }),
         };
 

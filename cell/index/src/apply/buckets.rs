@@ -11,8 +11,7 @@ use crate::{
     encryption::BucketEncryption,
     keys::{self, row_types::BucketRowType},
     lifecycle::Lifecycle,
-    metering::StorageMeter,
-    record::{Bucket, BucketId, BucketQuotaRecord, Usage},
+    record::{Bucket, BucketId, BucketQuotaRecord},
     sharing::DeduplicationEnabled,
     version::{BucketMode, BucketTags, ObjectLockConfig, Tags, Versioning},
 };
@@ -100,21 +99,8 @@ pub(super) fn insert_with_new_id(
     let id = BucketId(transaction.cell_state.last_bucket_id);
     transaction.put(keys::buckets::by_name(&name), &Bucket { id, ..bucket });
     transaction.put(keys::buckets::by_owner(owner, &name), &());
-    transaction.put(
-        keys::buckets::state(id),
-        &BucketState {
-            owner,
-            name,
-            usage: Usage::default(),
-            upload_count: 0,
-            mode,
-            version_counter: 0,
-            last_lifecycle_revision: 0,
-            storage_meter: StorageMeter::default(),
-            has_default_kms_key,
-            metering_bucket_id: None,
-        },
-    );
+    transaction
+        .put(keys::buckets::state(id), &BucketState { mode, has_default_kms_key, ..BucketState::new(owner, name) });
 
     feeds::start_digest(transaction, owner, id)?;
     totals.bucket_count += 1;

@@ -67,6 +67,13 @@ pub struct CommandEnvelope {
     pub command: Command,
 }
 
+impl CommandEnvelope {
+    /// Wraps a command that belongs to no client request.
+    pub fn new(proposed_at: Timestamp, command: Command) -> Self {
+        Self { proposed_at, request_id: None, routed_account_and_epoch: None, request_details: None, command }
+    }
+}
+
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Command {
     PutAccount {

@@ -18,13 +18,7 @@ fn bucket_history_matches_golden_bytes() {
     lines.add("BucketHistory", &BucketHistory { days: Some(1), expired_up_to: Timestamp(2), erasures });
     lines.add("SweepPosition", &SweepPosition { key: "k".into(), time: Timestamp(2) });
 
-    let envelope = |command| CommandEnvelope {
-        proposed_at: Timestamp(3),
-        request_id: None,
-        routed_account_and_epoch: None,
-        request_details: None,
-        command,
-    };
+    let envelope = |command| CommandEnvelope::new(Timestamp(3), command);
     for command in [
         BucketHistoryCommand::SetDays(Some(1)),
         BucketHistoryCommand::Erase { key: "k".into(), is_prefix: true },

@@ -17,12 +17,11 @@ fn bucket_import_matches_golden_bytes() {
     let key: AccessKeyId = "key".parse().expect("valid");
     let version_id = ClientVersionId::parse("aaaaaaaaaaaaaaaaaaaa").expect("valid");
     let origin = Some(VersionOrigin { version_id, modified_at: Timestamp(2), etag: None });
-    let envelope = |action| CommandEnvelope {
-        proposed_at: Timestamp(3),
-        request_id: None,
-        routed_account_and_epoch: None,
-        request_details: None,
-        command: Command::BucketImport(Box::new(BucketImportCommand { key: key.clone(), action })),
+    let envelope = |action| {
+        CommandEnvelope::new(
+            Timestamp(3),
+            Command::BucketImport(Box::new(BucketImportCommand { key: key.clone(), action })),
+        )
     };
 
     let mut lines = GoldenLines(Vec::new());

@@ -12,13 +12,8 @@ use bulkhead_model::{Timestamp, api::usage::BucketQuota};
 fn bucket_quota_matches_golden_bytes() {
     let bucket = BucketId(1);
     let quota = BucketQuota { bytes: Some(1), objects: None };
-    let envelope = CommandEnvelope {
-        proposed_at: Timestamp(3),
-        request_id: None,
-        routed_account_and_epoch: None,
-        request_details: None,
-        command: Command::ChangeBucket { bucket, change: BucketChange::Quota(quota) },
-    };
+    let envelope =
+        CommandEnvelope::new(Timestamp(3), Command::ChangeBucket { bucket, change: BucketChange::Quota(quota) });
     let rejection = Rejection::BucketQuotaExceeded { dimension: CapacityDimension::Bytes, used: 1, max: 2 };
 
     let mut lines = GoldenLines(Vec::new());

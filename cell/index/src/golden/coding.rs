@@ -33,16 +33,7 @@ fn coding_records_match_golden_bytes() {
         ("Dequeue", CodingCommand::Dequeue(vec![(Timestamp(2), blob())])),
     ] {
         let command = Command::ErasureCoding(command);
-        lines.add(
-            &format!("Command.{name}"),
-            &CommandEnvelope {
-                proposed_at: time,
-                request_id: None,
-                routed_account_and_epoch: None,
-                request_details: None,
-                command,
-            },
-        );
+        lines.add(&format!("Command.{name}"), &CommandEnvelope::new(time, command));
     }
 
     let row_keys =

@@ -20,15 +20,6 @@ fn tombstones_and_recovery_notes_match_golden_bytes() {
     lines.add("FleetNotes", &DirectoryRecoveryNotes("n".into()));
 
     let command = Command::PutFleetRecoveryNotes("n".into());
-    lines.add(
-        "Command.PutFleetNotes",
-        &CommandEnvelope {
-            proposed_at: Timestamp(1),
-            request_id: None,
-            routed_account_and_epoch: None,
-            request_details: None,
-            command,
-        },
-    );
+    lines.add("Command.PutFleetNotes", &CommandEnvelope::new(Timestamp(1), command));
     assert_eq!(lines.0, include_str!("v14_recovery.txt").lines().collect::<Vec<_>>());
 }

@@ -33,13 +33,7 @@ fn discard_proofs_match_golden_bytes() {
         ("Released", delete_copy(DiscardProof::ReleasedByAdmin)),
         ("BeginSeries", MoveCommand::StartImportSession { account, copy_start_epoch: epoch }),
     ] {
-        let envelope = CommandEnvelope {
-            proposed_at: Timestamp(3),
-            request_id: None,
-            routed_account_and_epoch: None,
-            request_details: None,
-            command: Command::Move(command),
-        };
+        let envelope = CommandEnvelope::new(Timestamp(3), Command::Move(command));
         lines.add(&format!("Command.{name}"), &envelope);
     }
 

@@ -74,18 +74,7 @@ pub(super) fn add_samples(lines: &mut GoldenLines) {
     let name = "b".into();
     let storage_meter = Default::default();
     let has_default_kms_key = true;
-    let state = BucketState {
-        owner,
-        name,
-        usage,
-        upload_count: 0,
-        mode,
-        version_counter: 0,
-        last_lifecycle_revision: 0,
-        storage_meter,
-        has_default_kms_key,
-        metering_bucket_id: None,
-    };
+    let state = BucketState { usage, mode, storage_meter, has_default_kms_key, ..BucketState::new(owner, name) };
 
     lines.add("BucketState.has_default_key", &state);
     lines.add("AccountKey", &account_key());
@@ -96,16 +85,7 @@ pub(super) fn add_samples(lines: &mut GoldenLines) {
 
     lines.add("Outcome.KeysChanged", &Outcome::Err(Rejection::EncryptionKeysChanged));
     for (name, command) in commands() {
-        lines.add(
-            &format!("Command.{name}"),
-            &CommandEnvelope {
-                proposed_at: Timestamp(1),
-                request_id: None,
-                routed_account_and_epoch: None,
-                request_details: None,
-                command,
-            },
-        );
+        lines.add(&format!("Command.{name}"), &CommandEnvelope::new(Timestamp(1), command));
     }
 }
 

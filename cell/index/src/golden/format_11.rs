@@ -10,7 +10,7 @@ use crate::{
     move_state::{
         AccountSecret, BucketMetadata, BucketPage, CopyPosition, CopyScanProgress, ImportPage, MoveCommand, MoveState,
     },
-    record::{Bucket, BucketId, Usage},
+    record::{Bucket, BucketId},
 };
 use bulkhead_model::{ClaimId, Epoch, Timestamp};
 use bulkhead_transfer::{AccountPresence, PresenceCommand, call::PresenceCommandParams};
@@ -32,18 +32,7 @@ pub(super) fn add_samples(lines: &mut GoldenLines) {
         },
     );
 
-    let state = BucketState {
-        owner: account(),
-        name: "b".into(),
-        usage: Usage::default(),
-        upload_count: 0,
-        mode: Default::default(),
-        version_counter: 0,
-        last_lifecycle_revision: 0,
-        storage_meter: Default::default(),
-        has_default_kms_key: false,
-        metering_bucket_id: Some(BucketId(300)),
-    };
+    let state = BucketState { metering_bucket_id: Some(BucketId(300)), ..BucketState::new(account(), "b".into()) };
 
     lines.add("BucketState.metered_as", &state);
     lines.add("AccountSecret", &AccountSecret(vec![1, 2]));
@@ -71,16 +60,7 @@ pub(super) fn add_samples(lines: &mut GoldenLines) {
     lines.add("Outcome.ClockBehind", &Outcome::Err(Rejection::ClockBehind));
     for (name, command) in commands() {
         let command = Command::Move(command);
-        lines.add(
-            &format!("Command.Move.{name}"),
-            &CommandEnvelope {
-                proposed_at: Timestamp(1),
-                request_id: None,
-                routed_account_and_epoch: None,
-                request_details: None,
-                command,
-            },
-        );
+        lines.add(&format!("Command.Move.{name}"), &CommandEnvelope::new(Timestamp(1), command));
     }
 }
 

@@ -114,15 +114,6 @@ fn add_command_samples(lines: &mut GoldenLines, time: Timestamp, scope: RewindSc
         ("Nothing", apply_page(RewindPageAction::Nothing, RewindPosition::Done)),
     ] {
         let command = Command::Undo(command);
-        lines.add(
-            &format!("Command.Undo.{name}"),
-            &CommandEnvelope {
-                proposed_at: time,
-                request_id: None,
-                routed_account_and_epoch: None,
-                request_details: None,
-                command,
-            },
-        );
+        lines.add(&format!("Command.Undo.{name}"), &CommandEnvelope::new(time, command));
     }
 }

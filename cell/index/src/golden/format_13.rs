@@ -61,15 +61,6 @@ pub(super) fn add_samples(lines: &mut GoldenLines) {
         ),
         ("Settle", Command::Replication(ReplicationCommand::UpdateStatus { bucket, versions })),
     ] {
-        lines.add(
-            &format!("Command.{name}"),
-            &CommandEnvelope {
-                proposed_at: time,
-                request_id: None,
-                routed_account_and_epoch: None,
-                request_details: None,
-                command,
-            },
-        );
+        lines.add(&format!("Command.{name}"), &CommandEnvelope::new(time, command));
     }
 }

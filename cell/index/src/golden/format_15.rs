@@ -55,16 +55,7 @@ fn format_15_matches_golden_bytes() {
         ("Checkpoint", RecoveryCommand::StoreFreshnessMarker(FreshnessMarker { previous: Timestamp(2), at: time })),
     ] {
         let command = Command::Recovery(command);
-        lines.add(
-            &format!("Command.{name}"),
-            &CommandEnvelope {
-                proposed_at: time,
-                request_id: None,
-                routed_account_and_epoch: None,
-                request_details: None,
-                command,
-            },
-        );
+        lines.add(&format!("Command.{name}"), &CommandEnvelope::new(time, command));
     }
 
     add_restrictions(&mut lines, account);
@@ -109,16 +100,7 @@ fn add_restrictions(lines: &mut GoldenLines, account: AccountId) {
         ("Command.Confirm", RestrictionCommand::ConfirmPausedItems { bucket: None, restores_withdrawn_access: true }),
     ] {
         let command = Command::Restriction(account, command);
-        lines.add(
-            name,
-            &CommandEnvelope {
-                proposed_at: Timestamp(3),
-                request_id: None,
-                routed_account_and_epoch: None,
-                request_details: None,
-                command,
-            },
-        );
+        lines.add(name, &CommandEnvelope::new(Timestamp(3), command));
     }
 }
 
@@ -131,16 +113,7 @@ fn restore_with_object_locks_needs_format_15() {
         Command::Replication(ReplicationCommand::StoreVersion { bucket: BucketId(1), key: "k".into(), version });
 
     let mut lines = GoldenLines(Vec::new());
-    lines.add(
-        "Command.RestoredWithLocks",
-        &CommandEnvelope {
-            proposed_at: time,
-            request_id: None,
-            routed_account_and_epoch: None,
-            request_details: None,
-            command,
-        },
-    );
+    lines.add("Command.RestoredWithLocks", &CommandEnvelope::new(time, command));
 
     assert_eq!(lines.0, ["Command.RestoredWithLocks 0f030000290001016b060101000003"]);
 }

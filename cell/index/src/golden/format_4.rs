@@ -1,7 +1,7 @@
 //! Golden-test samples of the records and commands that format 4 added: versions, tags, object locks and lifecycle
 //! rules. The labels must match the golden file, so some are former names of the types and commands.
 
-use super::{GoldenLines, account, condition, etag, headers, object, put_object};
+use super::{GoldenLines, account, condition, etag, headers, object, put_object, upload};
 use crate::{
     bookkeeping::{BucketState, LifecyclePass, LifecycleReport, LifecycleRuleReport, RecordedOutcome},
     command::{
@@ -11,7 +11,6 @@ use crate::{
     lifecycle::{
         Expiration, FilterXmlForm, Lifecycle, LifecycleRule, NoncurrentExpiration, ObjectFilter, TransitionMinSize,
     },
-    metering::StorageMeter,
     record::{Bucket, BucketId, ChecksumAlgorithm, ChecksumKind, Object, Upload, UploadId, Usage},
     version::{
         BucketMode, BucketTags, ClientVersionId, DefaultRetention, DeleteMarker, ObjectLockConfig, Retention,
@@ -209,17 +208,7 @@ pub(super) fn add_samples(lines: &mut GoldenLines) {
     let version = Some(Version { id: VERSION_ID, name: crate::version::VersionName::Null });
     lines.add("Object.version", &Object { version, attributes: attributes(), ..object() });
 
-    lines.add(
-        "Upload.marks",
-        &Upload {
-            initiated_at: Timestamp(1),
-            headers: headers(),
-            checksum: None,
-            attributes: attributes(),
-            encryption: None,
-            shared_parts_metadata_size: 0,
-        },
-    );
+    lines.add("Upload.marks", &Upload { attributes: attributes(), ..upload() });
 
     let bucket = Bucket {
         id: BucketId(1),
@@ -235,16 +224,12 @@ pub(super) fn add_samples(lines: &mut GoldenLines) {
     let name = "bucket".into();
     let bucket_mode = bucket_mode();
     let state = BucketState {
-        owner,
-        name,
         usage,
         upload_count: 1,
         mode: bucket_mode,
         version_counter: 300,
         last_lifecycle_revision: 4,
-        storage_meter: StorageMeter::default(),
-        has_default_kms_key: false,
-        metering_bucket_id: None,
+        ..BucketState::new(owner, name)
     };
 
     lines.add("BucketState.mode", &state);
@@ -264,13 +249,7 @@ pub(super) fn add_samples(lines: &mut GoldenLines) {
     lines.add("LifecyclePass", &lifecycle_pass());
     lines.add("LifecycleReport", &lifecycle_report());
     for (name, command) in commands() {
-        let envelope = CommandEnvelope {
-            proposed_at: Timestamp(1),
-            request_id: None,
-            routed_account_and_epoch: None,
-            request_details: None,
-            command,
-        };
+        let envelope = CommandEnvelope::new(Timestamp(1), command);
         lines.add(&format!("Command.{name}"), &envelope);
     }
 

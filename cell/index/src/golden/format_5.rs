@@ -104,16 +104,7 @@ fn add_identities(lines: &mut GoldenLines) {
         ],
     };
 
-    lines.add(
-        "Command.ChangeIdentities",
-        &CommandEnvelope {
-            proposed_at: Timestamp(1),
-            request_id: None,
-            routed_account_and_epoch: None,
-            request_details: None,
-            command,
-        },
-    );
+    lines.add("Command.ChangeIdentities", &CommandEnvelope::new(Timestamp(1), command));
     lines.add("Outcome.IdentitiesChanged", &Outcome::Err(Rejection::AccountConfigChanged));
 }
 
@@ -152,13 +143,7 @@ pub(super) fn add_samples(lines: &mut GoldenLines) {
         for (kind, command) in
             [("ChangeBucket", Command::ChangeBucket { bucket: BucketId(1), change }), ("CreateBucketAs", create)]
         {
-            let envelope = CommandEnvelope {
-                proposed_at: Timestamp(1),
-                request_id: None,
-                routed_account_and_epoch: None,
-                request_details: None,
-                command,
-            };
+            let envelope = CommandEnvelope::new(Timestamp(1), command);
             lines.add(&format!("Command.{kind}.{name}"), &envelope);
         }
     }

@@ -1,7 +1,7 @@
 //! Golden-test samples of the records and commands that format 6 added: ACLs and the last uses of access keys. The
 //! labels must match the golden file, so some are former names of the types and commands.
 
-use super::{GoldenLines, access_key_id, account, headers, object, put_object};
+use super::{GoldenLines, access_key_id, account, headers, object, put_object, upload};
 use crate::{
     access::{BucketAccess, Grant, Grantee, Grants, ObjectOwnership, Permission},
     command::{BucketChange, Command, CommandEnvelope, ObjectChange, PutObject},
@@ -34,14 +34,7 @@ pub(super) fn add_samples(lines: &mut GoldenLines) {
     lines.add("BucketAccess.acls", &access);
     lines.add("Object.acl", &Object { attributes: attributes.clone(), ..object() });
 
-    let upload = Upload {
-        initiated_at: Timestamp(1),
-        headers: headers(),
-        checksum: None,
-        attributes: attributes.clone(),
-        encryption: None,
-        shared_parts_metadata_size: 0,
-    };
+    let upload = Upload { attributes: attributes.clone(), ..upload() };
 
     lines.add("Upload.acl", &upload);
     let bucket = BucketId(1);
@@ -77,15 +70,6 @@ pub(super) fn add_samples(lines: &mut GoldenLines) {
         ),
         ("NoteKeyUses", Command::RecordAccessKeyUses { uses: vec![(access_key_id(), last_use)] }),
     ] {
-        lines.add(
-            &format!("Command.{name}"),
-            &CommandEnvelope {
-                proposed_at: Timestamp(1),
-                request_id: None,
-                routed_account_and_epoch: None,
-                request_details: None,
-                command,
-            },
-        );
+        lines.add(&format!("Command.{name}"), &CommandEnvelope::new(Timestamp(1), command));
     }
 }

@@ -18,16 +18,7 @@ pub(super) fn add_samples(lines: &mut GoldenLines) {
 
     let put_settings = Command::PutSettings { account: account(), settings };
     for (name, command) in [("JoinFleet", Command::JoinFleet { fleet }), ("PutSettings.reserved", put_settings)] {
-        lines.add(
-            &format!("Command.{name}"),
-            &CommandEnvelope {
-                proposed_at: Timestamp(1),
-                request_id: None,
-                routed_account_and_epoch: None,
-                request_details: None,
-                command,
-            },
-        );
+        lines.add(&format!("Command.{name}"), &CommandEnvelope::new(Timestamp(1), command));
     }
 
     lines.add("Outcome.OtherFleet", &Outcome::Err(Rejection::BelongsToOtherFleet { fleet }));

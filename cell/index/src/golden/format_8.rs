@@ -24,14 +24,5 @@ pub(super) fn add_samples(lines: &mut GoldenLines) {
     ];
 
     let command = Command::ChangeAccountConfig { account: account(), revision: AccountConfigRevision(2), changes };
-    lines.add(
-        "Command.ChangeIdentities.Provider",
-        &CommandEnvelope {
-            proposed_at: Timestamp(1),
-            request_id: None,
-            routed_account_and_epoch: None,
-            request_details: None,
-            command,
-        },
-    );
+    lines.add("Command.ChangeIdentities.Provider", &CommandEnvelope::new(Timestamp(1), command));
 }

@@ -43,18 +43,7 @@ pub(super) fn add_samples(lines: &mut GoldenLines) {
 
     lines.add(
         "BucketState.metered",
-        &BucketState {
-            owner,
-            name,
-            usage,
-            upload_count: 1,
-            mode,
-            version_counter: 0,
-            last_lifecycle_revision: 0,
-            storage_meter,
-            has_default_kms_key: false,
-            metering_bucket_id: None,
-        },
+        &BucketState { usage, upload_count: 1, mode, storage_meter, ..BucketState::new(owner, name) },
     );
 
     lines.add("MeteredHour", &MeteredHour { byte_ms: 1 << 70, usage, uploads: 1, noncurrent_versions: 7 });
@@ -93,16 +82,7 @@ pub(super) fn add_samples(lines: &mut GoldenLines) {
         ("Meter.Traffic", Command::Metering(add_traffic_command)),
         ("Meter.Expire", Command::Metering(MeteringCommand::DeleteOldRows { before: Hour(300), from: b"k".to_vec() })),
     ] {
-        lines.add(
-            &format!("Command.{name}"),
-            &CommandEnvelope {
-                proposed_at: Timestamp(1),
-                request_id: None,
-                routed_account_and_epoch: None,
-                request_details: None,
-                command,
-            },
-        );
+        lines.add(&format!("Command.{name}"), &CommandEnvelope::new(Timestamp(1), command));
     }
 
     add_outcomes(lines);

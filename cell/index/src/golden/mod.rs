@@ -12,7 +12,6 @@ use super::{
         ListedPart, Outcome, PutObject, Rejection, WriteCondition,
     },
     format::{FormatError, Record, decode, decode_inline_body, encode, encode_inline_body},
-    metering::StorageMeter,
     record::{
         Account, AccountSettingsRecord, BlobId, Bucket, BucketId, Checksum, ChecksumAlgorithm, ChecksumKind,
         ContentHeaders, Credential, Etag, Layout, Object, OpenUploadEpoch, Part, PartSummary, RateLimitsRecord,
@@ -108,6 +107,17 @@ fn headers() -> ContentHeaders {
 
 fn credential() -> Credential {
     Credential { account: account(), encrypted_secret: vec![9, 8, 7] }
+}
+
+fn upload() -> Upload {
+    Upload {
+        initiated_at: Timestamp(1),
+        headers: headers(),
+        checksum: None,
+        attributes: VersionAttributes::default(),
+        encryption: None,
+        shared_parts_metadata_size: 0,
+    }
 }
 
 fn part() -> Part {
@@ -342,17 +352,7 @@ fn add_format_3_samples(lines: &mut GoldenLines) {
     lines.add("Part.XxHash3", &Part { checksum: checksum.clone(), ..part() });
 
     let checksum_settings = Some((algorithm, ChecksumKind::Composite));
-    lines.add(
-        "Upload.Sha512",
-        &Upload {
-            initiated_at: Timestamp(1),
-            headers: headers(),
-            checksum: checksum_settings,
-            attributes: VersionAttributes::default(),
-            encryption: None,
-            shared_parts_metadata_size: 0,
-        },
-    );
+    lines.add("Upload.Sha512", &Upload { checksum: checksum_settings, ..upload() });
 
     let bucket = BucketId(1);
     let key = "k".to_owned();
@@ -371,16 +371,7 @@ fn add_format_3_samples(lines: &mut GoldenLines) {
         ),
         ("CreateUpload.Sha512", create_upload(checksum_settings)),
     ] {
-        lines.add(
-            &format!("Command.{name}"),
-            &CommandEnvelope {
-                proposed_at: Timestamp(1),
-                request_id: None,
-                routed_account_and_epoch: None,
-                request_details: None,
-                command,
-            },
-        );
+        lines.add(&format!("Command.{name}"), &CommandEnvelope::new(Timestamp(1), command));
     }
 
     let outcome = Ok(CommandResponse::UploadCompleted { etag: etag(), checksum, len: 5, parts: vec![part_summary()] });
@@ -438,34 +429,13 @@ fn add_records(lines: &mut GoldenLines) {
         },
     );
 
-    let state = BucketState {
-        owner,
-        name: "bucket".into(),
-        usage,
-        upload_count: 1,
-        mode,
-        version_counter: 0,
-        last_lifecycle_revision: 0,
-        storage_meter: StorageMeter::default(),
-        has_default_kms_key: false,
-        metering_bucket_id: None,
-    };
+    let state = BucketState { usage, upload_count: 1, mode, ..BucketState::new(owner, "bucket".into()) };
 
     lines.add("BucketState", &state);
     lines.add("Fence", &ClaimFence { claim });
     lines.add("Object", &object());
     lines.add("Object.inline", &Object { layout: Layout::Inline(blob()), ..object() });
-    lines.add(
-        "Upload",
-        &Upload {
-            initiated_at: Timestamp(1),
-            headers: headers(),
-            checksum: Some((ChecksumAlgorithm::Crc32, ChecksumKind::FullObject)),
-            attributes: VersionAttributes::default(),
-            encryption: None,
-            shared_parts_metadata_size: 0,
-        },
-    );
+    lines.add("Upload", &Upload { checksum: Some((ChecksumAlgorithm::Crc32, ChecksumKind::FullObject)), ..upload() });
 
     lines.add("Part", &part());
     let referenced = BlobState::Referenced { bucket: BucketId(1), key: "k".into(), len: 5 << 20, chunk_bytes: 4 << 20 };

@@ -47,13 +47,7 @@ fn named_keys_match_golden_bytes() {
             revision: AccountConfigRevision(2),
             changes: vec![change],
         };
-        let envelope = CommandEnvelope {
-            proposed_at: Timestamp(1),
-            request_id: None,
-            routed_account_and_epoch: None,
-            request_details: None,
-            command,
-        };
+        let envelope = CommandEnvelope::new(Timestamp(1), command);
         lines.add(&format!("Command.ChangeIdentities.{name}"), &envelope);
     }
 

@@ -61,13 +61,7 @@ fn notifications_match_golden_bytes() {
     ] {
         lines.add(
             &format!("Command.{name}"),
-            &CommandEnvelope {
-                proposed_at: time,
-                request_id: None,
-                routed_account_and_epoch: None,
-                request_details,
-                command,
-            },
+            &CommandEnvelope { request_details, ..CommandEnvelope::new(time, command) },
         );
     }
 

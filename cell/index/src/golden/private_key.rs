@@ -13,15 +13,6 @@ fn private_key_matches_golden_bytes() {
     let key = TransferPrivateKey(vec![7]);
     lines.add("PrivateKey", &key);
     let command = Command::Move(MoveCommand::CreateTransferPrivateKey(key));
-    lines.add(
-        "Command",
-        &CommandEnvelope {
-            proposed_at: Timestamp(1),
-            request_id: None,
-            routed_account_and_epoch: None,
-            request_details: None,
-            command,
-        },
-    );
+    lines.add("Command", &CommandEnvelope::new(Timestamp(1), command));
     assert_eq!(lines.0, ["PrivateKey 0e0107", "Command 0e010000270a0107"]);
 }

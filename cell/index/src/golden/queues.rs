@@ -22,16 +22,7 @@ const MESSAGE_ID: MessageId = MessageId([9; 16]);
 const TIME: Timestamp = Timestamp(3);
 
 fn add_command(lines: &mut GoldenLines, name: &str, command: Command) {
-    lines.add(
-        &format!("Command.{name}"),
-        &CommandEnvelope {
-            proposed_at: TIME,
-            request_id: None,
-            routed_account_and_epoch: None,
-            request_details: None,
-            command,
-        },
-    );
+    lines.add(&format!("Command.{name}"), &CommandEnvelope::new(TIME, command));
 }
 
 fn add_queue_and_topic(lines: &mut GoldenLines) {

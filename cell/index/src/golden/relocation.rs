@@ -34,16 +34,7 @@ fn relocations_match_golden_bytes() {
         ("Index", PackCommand::AddToFingerprintIndex([(blob(), vec![7])].into())),
     ] {
         let command = Command::MaintainPacks(command);
-        lines.add(
-            &format!("Command.{name}"),
-            &CommandEnvelope {
-                proposed_at: time,
-                request_id: None,
-                routed_account_and_epoch: None,
-                request_details: None,
-                command,
-            },
-        );
+        lines.add(&format!("Command.{name}"), &CommandEnvelope::new(time, command));
     }
 
     assert_eq!(lines.0, include_str!("v14_relocation.txt").lines().collect::<Vec<_>>());

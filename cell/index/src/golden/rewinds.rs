@@ -82,16 +82,7 @@ fn rewind_safeguards_match_golden_bytes() {
             })),
         ),
     ] {
-        lines.add(
-            &format!("Command.{name}"),
-            &CommandEnvelope {
-                proposed_at: time,
-                request_id: None,
-                routed_account_and_epoch: None,
-                request_details: None,
-                command,
-            },
-        );
+        lines.add(&format!("Command.{name}"), &CommandEnvelope::new(time, command));
     }
 
     assert_eq!(lines.0, include_str!("v14_restores.txt").lines().collect::<Vec<_>>());

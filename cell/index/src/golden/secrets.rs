@@ -18,13 +18,7 @@ fn secrets_match_golden_bytes() {
     let account: AccountId = "100000000007".parse().expect("valid");
     let secret = || AccountSecret(vec![2]);
     let secrets = CellSecrets { rotation: 1, account_secret_seed: secret() };
-    let envelope = |command| CommandEnvelope {
-        proposed_at: Timestamp(3),
-        request_id: None,
-        routed_account_and_epoch: None,
-        request_details: None,
-        command: Command::Secret(command),
-    };
+    let envelope = |command| CommandEnvelope::new(Timestamp(3), Command::Secret(command));
 
     let mut lines = GoldenLines(Vec::new());
     lines.add("Record", &secrets);

@@ -79,16 +79,7 @@ fn shared_blobs_match_golden_bytes() {
         ("RestoredShared", Command::Replication(ReplicationCommand::StoreVersion { bucket, key: "k".into(), version })),
         ("Deduplication", Command::ChangeBucket { bucket, change: BucketChange::Deduplication { enabled: true } }),
     ] {
-        lines.add(
-            &format!("Command.{name}"),
-            &CommandEnvelope {
-                proposed_at: time,
-                request_id: None,
-                routed_account_and_epoch: None,
-                request_details: None,
-                command,
-            },
-        );
+        lines.add(&format!("Command.{name}"), &CommandEnvelope::new(time, command));
     }
 
     let expected: Vec<_> = include_str!("v14_sharing.txt").lines().collect();

@@ -1,12 +1,12 @@
 //! Golden tests for storage classes and the status of transfer acceleration, which format 14 added.
 
-use super::{GoldenLines, blob, headers, object};
+use super::{GoldenLines, blob, headers, object, upload};
 use crate::{
     access::BucketAccess,
     command::{BucketChange, Command, CommandEnvelope, ObjectChange, PutObject},
     format::V14,
     legacy,
-    lifecycle::{Lifecycle, LifecycleRule, ObjectFilter, TransitionMinSize},
+    lifecycle::{Lifecycle, LifecycleRule, TransitionMinSize},
     record::{BucketId, Layout, Object, Upload, UploadId},
     replication::{IncomingVersion, ReplicationCommand},
     storage_class::StorageClass,
@@ -27,17 +27,7 @@ fn storage_classes_match_golden_bytes() {
     let attributes = VersionAttributes::default;
     lines.add("Object", &Object { headers: headers(), ..object() });
 
-    lines.add(
-        "Upload",
-        &Upload {
-            initiated_at: time,
-            headers: headers(),
-            checksum: None,
-            attributes: attributes(),
-            encryption: None,
-            shared_parts_metadata_size: 0,
-        },
-    );
+    lines.add("Upload", &Upload { initiated_at: time, attributes: attributes(), ..upload() });
 
     lines.add("BucketAccess", &BucketAccess { is_acceleration_suspended: true, ..BucketAccess::default() });
     for class in StorageClass::ALL.into_iter().skip(1) {
@@ -76,16 +66,7 @@ fn storage_classes_match_golden_bytes() {
         ("Replication", Command::ChangeBucket { bucket, change: BucketChange::Replication(Some(replication)) }),
         ("SuspendAcceleration", Command::ChangeBucket { bucket, change: BucketChange::SuspendAcceleration }),
     ] {
-        lines.add(
-            &format!("Command.{name}"),
-            &CommandEnvelope {
-                proposed_at: time,
-                request_id: None,
-                routed_account_and_epoch: None,
-                request_details: None,
-                command,
-            },
-        );
+        lines.add(&format!("Command.{name}"), &CommandEnvelope::new(time, command));
     }
 
     let expected: Vec<_> = include_str!("v14_storage_classes.txt").lines().collect();
@@ -105,13 +86,9 @@ fn transitions_match_golden_bytes() {
     ];
 
     let rule = LifecycleRule {
-        id: "r".into(),
-        is_enabled: true,
-        filter: ObjectFilter::default(),
-        expiration: None,
-        noncurrent_expiration: None,
         abort_uploads_after_days: Some(5),
         transitions: schedules.map(|schedule| Transition { schedule, storage_class: class }).into(),
+        ..LifecycleRule::new("r".into())
     };
 
     let rules = vec![rule];
@@ -143,16 +120,7 @@ fn transitions_match_golden_bytes() {
             Command::ChangeObject { bucket, key: "k".into(), version: None, change: ObjectChange::RestoreObject },
         ),
     ] {
-        lines.add(
-            &format!("Command.{name}"),
-            &CommandEnvelope {
-                proposed_at: time,
-                request_id: None,
-                routed_account_and_epoch: None,
-                request_details: None,
-                command,
-            },
-        );
+        lines.add(&format!("Command.{name}"), &CommandEnvelope::new(time, command));
     }
 
     let expected: Vec<_> = include_str!("v14_transitions.txt").lines().collect();

@@ -50,16 +50,7 @@ fn undo_log_transfer_matches_golden_bytes() {
         ("Keep", UndoLogTransfer::StorePosition(position())),
     ] {
         let command = Command::Undo(UndoCommand::TransferLog { account: account(), transfer });
-        lines.add(
-            &format!("Command.Undo.{name}"),
-            &CommandEnvelope {
-                proposed_at: time,
-                request_id: None,
-                routed_account_and_epoch: None,
-                request_details: None,
-                command,
-            },
-        );
+        lines.add(&format!("Command.Undo.{name}"), &CommandEnvelope::new(time, command));
     }
 
     let command = Command::Move(MoveCommand::Import {
@@ -69,16 +60,7 @@ fn undo_log_transfer_matches_golden_bytes() {
         page: Box::default(),
     });
 
-    lines.add(
-        "Command.Move.ImportShared",
-        &CommandEnvelope {
-            proposed_at: time,
-            request_id: None,
-            routed_account_and_epoch: None,
-            request_details: None,
-            command,
-        },
-    );
+    lines.add("Command.Move.ImportShared", &CommandEnvelope::new(time, command));
     let (expected_position, page) = Default::default();
     let command = Command::Move(MoveCommand::ImportAtPosition {
         account: account(),
@@ -87,15 +69,6 @@ fn undo_log_transfer_matches_golden_bytes() {
         expected_position,
         page,
     });
-    lines.add(
-        "Command.Move.ImportOnto",
-        &CommandEnvelope {
-            proposed_at: time,
-            request_id: None,
-            routed_account_and_epoch: None,
-            request_details: None,
-            command,
-        },
-    );
+    lines.add("Command.Move.ImportOnto", &CommandEnvelope::new(time, command));
     assert_eq!(lines.0, include_str!("v14_undo_transfer.txt").lines().collect::<Vec<_>>());
 }

@@ -40,16 +40,7 @@ fn unsent_versions_match_golden_bytes() {
         ("MergeUnsent", ReplicationCommand::MergeUnsentWrite { bucket, unsent_key: "k".into() }),
     ] {
         let command = Command::Replication(command);
-        lines.add(
-            &format!("Command.{name}"),
-            &CommandEnvelope {
-                proposed_at: time,
-                request_id: None,
-                routed_account_and_epoch: None,
-                request_details: None,
-                command,
-            },
-        );
+        lines.add(&format!("Command.{name}"), &CommandEnvelope::new(time, command));
     }
 
     assert_eq!(lines.0, include_str!("v14_unsent.txt").lines().collect::<Vec<_>>());
@@ -60,16 +51,7 @@ fn replication_jobs_match_golden_bytes() {
     let mut lines = GoldenLines(Vec::new());
     let time = Timestamp(3);
     let command = Command::Replication(ReplicationCommand::StartJob { account: account() });
-    lines.add(
-        "BeginJob",
-        &CommandEnvelope {
-            proposed_at: time,
-            request_id: None,
-            routed_account_and_epoch: None,
-            request_details: None,
-            command,
-        },
-    );
+    lines.add("BeginJob", &CommandEnvelope::new(time, command));
     lines.add("LatestJob", &LatestReplicationJob(2));
     assert_eq!(lines.0, ["BeginJob 0e03000029040c313233343536373839303132", "LatestJob 0e02"]);
 }

@@ -93,22 +93,13 @@ impl TestIndex {
     }
 
     pub fn run(&mut self, command: Command) -> Outcome {
-        self.apply(&CommandEnvelope {
-            proposed_at: self.time,
-            request_id: None,
-            routed_account_and_epoch: None,
-            request_details: None,
-            command,
-        })
+        self.apply(&CommandEnvelope::new(self.time, command))
     }
 
     pub fn run_with_request_id(&mut self, request_id: u128, command: Command) -> Outcome {
         self.apply(&CommandEnvelope {
-            proposed_at: self.time,
             request_id: Some(RequestId(request_id)),
-            routed_account_and_epoch: None,
-            request_details: None,
-            command,
+            ..CommandEnvelope::new(self.time, command)
         })
     }
 

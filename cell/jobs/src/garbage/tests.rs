@@ -67,13 +67,7 @@ impl TestCell {
     }
 
     fn run(&mut self, command: Command) -> Outcome {
-        let envelope = CommandEnvelope {
-            proposed_at: Timestamp(self.time_ms),
-            request_id: None,
-            routed_account_and_epoch: None,
-            request_details: None,
-            command,
-        };
+        let envelope = CommandEnvelope::new(Timestamp(self.time_ms), command);
         let applied = self.state_machine.apply(&self.store, &format::encode(&envelope)).expect("in-memory read");
         self.store.write(applied.mutations);
         format::decode(&applied.outcome).expect("the outcome decodes")

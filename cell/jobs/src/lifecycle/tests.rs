@@ -45,15 +45,7 @@ fn follower_starts_the_pass_and_another_node_can_continue_it() {
 
 fn rule(id: &str, prefix: &str) -> LifecycleRule {
     let filter = ObjectFilter { prefix: Some(prefix.into()), ..ObjectFilter::default() };
-    LifecycleRule {
-        id: id.into(),
-        is_enabled: true,
-        filter,
-        expiration: None,
-        noncurrent_expiration: None,
-        abort_uploads_after_days: None,
-        transitions: Vec::new(),
-    }
+    LifecycleRule { filter, ..LifecycleRule::new(id.into()) }
 }
 
 fn put(test_index: &mut TestIndex, bucket: BucketId, key: &str, tag: &str) {

@@ -8,9 +8,7 @@ use bulkhead_cell_index::{
     command::Command,
     format::{self, Record},
     keys::{self, Row},
-    metering::StorageMeter,
-    record::{BlobId, BucketId, UploadEpoch, Usage},
-    version::BucketMode,
+    record::{BlobId, BucketId, UploadEpoch},
     view::IndexView,
 };
 use bulkhead_index_testing::{
@@ -39,18 +37,7 @@ fn index_with_three_blobs(owner: AccountId) -> MemoryStore {
         &CellState { last_upload_epoch: 1, last_applied_at: Timestamp(50), ..CellState::default() },
     );
 
-    let state = BucketState {
-        owner,
-        name: "b".into(),
-        usage: Usage::default(),
-        upload_count: 0,
-        mode: BucketMode::default(),
-        version_counter: 0,
-        last_lifecycle_revision: 0,
-        storage_meter: StorageMeter::default(),
-        has_default_kms_key: false,
-        metering_bucket_id: None,
-    };
+    let state = BucketState::new(owner, "b".into());
 
     put(&mut store, keys::buckets::state(BucketId(1)), &state);
     put(&mut store, keys::blobs::row(blob(1)), &referenced(1));

@@ -79,15 +79,10 @@ impl IdentityEdit<'_> {
         }
 
         let identity = Identity {
-            name: name.to_owned(),
-            id: self.new_id(id_prefix),
             path: path.to_owned(),
-            created_at: self.now,
             tags,
-            inline_policies: Vec::new(),
-            attached_policies: Vec::new(),
-            groups: Vec::new(),
             role,
+            ..Identity::new(name.to_owned(), self.new_id(id_prefix), self.now)
         };
 
         self.put_identity(kind, identity.clone());

@@ -266,15 +266,9 @@ mod tests {
     fn put_identity(test_index: &mut TestIndex, kind: IdentityKind, [id, path, name]: [&str; 3]) {
         let role = Role { trust_policy: String::new(), description: None, session_seconds_max: 3_600 };
         let identity = Identity {
-            name: name.into(),
-            id: id.into(),
             path: path.into(),
-            created_at: Timestamp(1),
-            tags: Vec::new(),
-            inline_policies: Vec::new(),
-            attached_policies: Vec::new(),
-            groups: Vec::new(),
             role: (kind == IdentityKind::Role).then_some(role),
+            ..Identity::new(name.into(), id.into(), Timestamp(1))
         };
 
         apply_identity_change(

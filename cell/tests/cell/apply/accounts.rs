@@ -102,11 +102,8 @@ fn command_with_wrong_epoch_has_no_effect() {
         let command = create_bucket("b", 1, 1);
         let routed_epoch = Some((account, Epoch(epoch)));
         let envelope = CommandEnvelope {
-            proposed_at: test_index.time,
-            request_id: None,
             routed_account_and_epoch: routed_epoch,
-            request_details: None,
-            command,
+            ..CommandEnvelope::new(test_index.time, command)
         };
         assert_eq!(test_index.apply(&envelope), Err(Rejection::AccountMoved { current_epoch }));
     }
@@ -114,11 +111,8 @@ fn command_with_wrong_epoch_has_no_effect() {
     assert_eq!(test_index.view().cell_usage().expect("in-memory read"), before);
     let routed_epoch = Some((account(1), Epoch(1)));
     let envelope = CommandEnvelope {
-        proposed_at: test_index.time,
-        request_id: None,
         routed_account_and_epoch: routed_epoch,
-        request_details: None,
-        command: create_bucket("b", 1, 1),
+        ..CommandEnvelope::new(test_index.time, create_bucket("b", 1, 1))
     };
     assert!(test_index.apply(&envelope).is_ok());
 }

@@ -205,13 +205,7 @@ fn notification_rows_are_written_only_if_used_and_need_format_v14() {
             add_notification_rule(&mut test_index, bucket);
         }
 
-        let envelope = CommandEnvelope {
-            proposed_at: START_TIME,
-            request_id: None,
-            routed_account_and_epoch: None,
-            request_details: None,
-            command: delete_bucket(bucket, "one"),
-        };
+        let envelope = CommandEnvelope::new(START_TIME, delete_bucket(bucket, "one"));
 
         let mutations = test_index
             .state_machine
@@ -278,13 +272,7 @@ fn account_listener_gets_the_events_of_all_buckets_of_its_account_only() {
     let account_command =
         |command| Command::ChangeListener { account: account(1), bucket: ALL_BUCKETS.into(), id: QueueId(0), command };
     let open = account_command(ListenerCommand::OpenForAccount(all_events_filter()));
-    let envelope = CommandEnvelope {
-        proposed_at: START_TIME,
-        request_id: None,
-        routed_account_and_epoch: None,
-        request_details: None,
-        command: open.clone(),
-    };
+    let envelope = CommandEnvelope::new(START_TIME, open.clone());
     assert_eq!(format::encode(&envelope)[0], format::V15);
 
     test_index.run_ok(open);

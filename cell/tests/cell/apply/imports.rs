@@ -152,15 +152,8 @@ fn populate_account(test_index: &mut TestIndex) {
     let user_key_id = AccessKeyId::for_user(account(1), 7);
     let credential = |key: &AccessKeyId| cell_key().encrypt_secret(&Rng::from_seed(1), account(1), key, "a secret");
     let user = Identity {
-        name: "ada".into(),
-        id: "AIDA".into(),
-        path: "/".into(),
-        created_at: START_TIME,
-        tags: Vec::new(),
         inline_policies: vec![InlinePolicy { name: "p".into(), document: "{}".into() }],
-        attached_policies: Vec::new(),
-        groups: Vec::new(),
-        role: None,
+        ..Identity::new("ada".into(), "AIDA".into(), START_TIME)
     };
 
     let user_key =

@@ -162,11 +162,8 @@ fn fenced_account_and_copy_reject_all_writes() {
             let routed_epoch = Some((account(1), Epoch(epoch)));
             assert_eq!(
                 cell.apply(&CommandEnvelope {
-                    proposed_at: START_TIME,
-                    request_id: None,
                     routed_account_and_epoch: routed_epoch,
-                    request_details: None,
-                    command: deletion.clone()
+                    ..CommandEnvelope::new(START_TIME, deletion.clone())
                 }),
                 moved_error
             );

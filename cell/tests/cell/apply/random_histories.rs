@@ -250,7 +250,7 @@ proptest! {
         for (index, step) in steps.iter().enumerate() {
             let (command, should_succeed) = model.next_command(&mut test_index, step);
             let time = Timestamp(START_TIME.0 + clock_offsets_ms[index]);
-            let envelope = CommandEnvelope { proposed_at: time, request_id: Some(RequestId(index as u128)), routed_account_and_epoch: None, request_details: None, command };
+            let envelope = CommandEnvelope { request_id: Some(RequestId(index as u128)), ..CommandEnvelope::new(time, command) };
             let outcome = test_index.apply(&envelope);
             prop_assert_eq!(outcome.is_ok(), should_succeed, "{:?} gave {:?}", step, outcome);
             model.record_ids(&mut test_index, step, &outcome);

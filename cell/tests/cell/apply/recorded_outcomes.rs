@@ -212,13 +212,7 @@ fn cell_with_older_builds_keeps_old_outcome_limit() {
     set_outcome_count(&mut test_index, LEGACY_OUTCOMES_MAX);
     let request_id = Some(RequestId(1));
     let command = Command::AcknowledgeOutbox { sequence: 1 };
-    let command = format::encode(&CommandEnvelope {
-        proposed_at: START_TIME,
-        request_id,
-        routed_account_and_epoch: None,
-        request_details: None,
-        command,
-    });
+    let command = format::encode(&CommandEnvelope { request_id, ..CommandEnvelope::new(START_TIME, command) });
     let outcome_at_format_version = |version| {
         let applied =
             test_index.state_machine.apply_at_version(version, &test_index.store, &command).expect("in-memory read");

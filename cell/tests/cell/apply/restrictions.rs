@@ -35,17 +35,10 @@ fn set_app_user_statements(test_index: &mut TestIndex, statements: &[&str]) {
 fn set_user_statements(test_index: &mut TestIndex, name: &str, statements: &[&str]) {
     let document = format!(r#"{{"Statement":[{}]}}"#, statements.join(","));
     let user = Identity {
-        name: name.into(),
-        id: format!("AIDA{name}"),
-        path: "/".into(),
-        created_at: Timestamp(1),
-        tags: Vec::new(),
         inline_policies: Vec::from_iter(
             (!statements.is_empty()).then(|| InlinePolicy { name: "own".into(), document }),
         ),
-        attached_policies: Vec::new(),
-        groups: Vec::new(),
-        role: None,
+        ..Identity::new(name.into(), format!("AIDA{name}"), Timestamp(1))
     };
 
     let changes = vec![AccountConfigChange::Identity { kind: User, name: name.into(), identity: Some(user) }];

@@ -35,13 +35,9 @@ const DAY_MS: u64 = 24 * 60 * 60 * 1_000;
 /// Gives the bucket one lifecycle rule for each prefix, which expires objects after a day. The rule's id is the prefix.
 pub(super) fn set_expiration_rules(test_index: &mut TestIndex, bucket: BucketId, prefixes: &[&str]) {
     let rule = |prefix: &&str| LifecycleRule {
-        id: (*prefix).into(),
-        is_enabled: true,
         filter: ObjectFilter { prefix: Some((*prefix).into()), ..ObjectFilter::default() },
         expiration: Some(Expiration::Days(1)),
-        noncurrent_expiration: None,
-        abort_uploads_after_days: None,
-        transitions: Vec::new(),
+        ..LifecycleRule::new((*prefix).into())
     };
 
     let rules = prefixes.iter().map(rule).collect();

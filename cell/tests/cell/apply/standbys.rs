@@ -91,15 +91,7 @@ fn unsent_writes_are_listed_after_days_of_downtime() {
 
     let time = START_TIME.plus(FEED_CONSUMER_IDLE_TIMEOUT * 3);
     let command = Command::Tick { previous_tick: 0 };
-    source
-        .apply(&CommandEnvelope {
-            proposed_at: time,
-            request_id: None,
-            routed_account_and_epoch: None,
-            request_details: None,
-            command,
-        })
-        .expect("a tick");
+    source.apply(&CommandEnvelope::new(time, command)).expect("a tick");
     source.run_ok(change_presence_command(PresenceCommand::Fence { epoch: Epoch(1) }, 0));
 
     let feed_position = move_state::load(&destination.store, account(1)).expect("in-memory read").position;

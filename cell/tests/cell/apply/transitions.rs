@@ -31,15 +31,7 @@ const COLD_STORAGE_CLASS: StorageClass = StorageClass::Glacier;
 
 fn set_transition_rule(test_index: &mut TestIndex, bucket: BucketId, filter: ObjectFilter) {
     let transitions = vec![Transition { schedule: TransitionSchedule::Days(0), storage_class: COLD_STORAGE_CLASS }];
-    let rule = LifecycleRule {
-        id: "cold".into(),
-        is_enabled: true,
-        filter,
-        expiration: None,
-        noncurrent_expiration: None,
-        abort_uploads_after_days: None,
-        transitions,
-    };
+    let rule = LifecycleRule { filter, transitions, ..LifecycleRule::new("cold".into()) };
 
     let change = BucketChange::Lifecycle { rules: vec![rule], transition_min_size: TransitionMinSize::AllClasses128K };
     test_index.run_ok(Command::ChangeBucket { bucket, change });

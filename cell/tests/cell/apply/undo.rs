@@ -324,17 +324,7 @@ fn disk_shortage_trims_largest_log_then_waits_for_space() {
 fn rewind_restores_users_but_not_access_keys_and_deletes_newer_users() {
     let mut test_index = with_undo_log(TestIndex::new());
     let set_user = |test_index: &mut TestIndex, name: &str, id: Option<&str>, key_number: u8| {
-        let identity = id.map(|id| Identity {
-            name: name.into(),
-            id: id.into(),
-            path: "/".into(),
-            created_at: START_TIME,
-            tags: Vec::new(),
-            inline_policies: Vec::new(),
-            attached_policies: Vec::new(),
-            groups: Vec::new(),
-            role: None,
-        });
+        let identity = id.map(|id| Identity::new(name.into(), id.into(), START_TIME));
 
         let access_key = id.map(|_| {
             let credential = Credential { account: account(1), encrypted_secret: Vec::new() };

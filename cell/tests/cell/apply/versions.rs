@@ -357,13 +357,9 @@ fn tag_change_applies_to_specified_version() {
 /// Returns a lifecycle rule that expires current and noncurrent versions after a day.
 fn one_day_rule(id: &str) -> LifecycleRule {
     LifecycleRule {
-        id: id.into(),
-        is_enabled: true,
-        filter: ObjectFilter::default(),
         expiration: Some(Expiration::Days(1)),
         noncurrent_expiration: Some(NoncurrentExpiration { days: 1, versions_to_keep: None }),
-        abort_uploads_after_days: None,
-        transitions: Vec::new(),
+        ..LifecycleRule::new(id.into())
     }
 }
 

@@ -173,13 +173,8 @@ impl Cluster {
         let request_id = request_id.map(RequestId);
         let retry_deadline = deadline();
         loop {
-            let envelope = CommandEnvelope {
-                proposed_at: node.env.clock.wall_time(),
-                request_id,
-                routed_account_and_epoch: None,
-                request_details: None,
-                command: command.clone(),
-            };
+            let envelope =
+                CommandEnvelope { request_id, ..CommandEnvelope::new(node.env.clock.wall_time(), command.clone()) };
 
             match node.index.submit(envelope, retry_deadline).await {
                 Ok(outcome) => return outcome,

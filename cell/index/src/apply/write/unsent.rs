@@ -18,7 +18,7 @@ use crate::{
     encryption::BucketEncryption,
     format::V15,
     keys::{self, objects},
-    lifecycle::{Expiration, LifecycleRule, ObjectFilter, TransitionMinSize},
+    lifecycle::{Expiration, LifecycleRule, TransitionMinSize},
     record::{Bucket, BucketId, Object, Usage},
     replication::ReplicationCandidate,
     restrictions::{lost_periods_before, replication_history::ReplicationHistory},
@@ -50,13 +50,8 @@ pub(in crate::apply) fn create_hidden_bucket(transaction: &mut Transaction<'_>, 
     )?;
 
     let rule = LifecycleRule {
-        id: "unsent".into(),
-        is_enabled: true,
-        filter: ObjectFilter::default(),
         expiration: Some(Expiration::Days(UNSENT_RETENTION_DAYS)),
-        noncurrent_expiration: None,
-        abort_uploads_after_days: None,
-        transitions: Vec::new(),
+        ..LifecycleRule::new("unsent".into())
     };
 
     let change = BucketChange::Lifecycle { rules: vec![rule], transition_min_size: TransitionMinSize::default() };
