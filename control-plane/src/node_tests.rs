@@ -2,10 +2,7 @@
 
 use super::Node;
 use crate::{
-    certification::CertificationConfig,
-    config::Config,
-    context::config::HeadroomConfig,
-    provision::{ProvisionConfig, local::LocalConfig},
+    certification::CertificationConfig, config::Config, context::config::HeadroomConfig, provision::ProvisionConfig,
 };
 use bulkhead_api::{Cell, ControlPlaneStatus, CreatedSession, Operation, OperationState, StampCell};
 use bulkhead_hosting::bootstrap::BootstrapMode;
@@ -52,17 +49,8 @@ fn config(dir: &Path, node: u64) -> Config {
         file
     };
 
-    let local = LocalConfig {
-        cells_dir: data_dir.join("cells"),
-        run_dir: data_dir.join("run"),
-        // This path does not exist, so no cell can start. These tests need only the control plane's own database.
-        binaries_dir: data_dir.join("nothing"),
-        port_base: 9100,
-        node_addresses: Vec::new(),
-        region: "us-east-1".into(),
-        domains: Vec::new(),
-        otlp_endpoint: None,
-    };
+    // No cell can start. These tests need only the control plane's own database.
+    let local = crate::testing::local_config(&data_dir);
 
     BootstrapMode::NewFleet
         .save(&data_dir)

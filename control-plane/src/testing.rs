@@ -344,9 +344,9 @@ async fn open_replica(temp_dir: &TempDir, env: &Env) -> Replica {
     replica
 }
 
-/// Returns a provisioner whose binaries directory does not exist, so that every attempt to start a node fails.
-fn provisioner(temp_dir: &std::path::Path, directory: &Directory, env: &Env) -> Provisioner {
-    let config = LocalConfig {
+/// Configures a provisioner whose binaries directory does not exist, so that no node can start.
+pub fn local_config(temp_dir: &std::path::Path) -> LocalConfig {
+    LocalConfig {
         cells_dir: temp_dir.join("cells"),
         run_dir: temp_dir.join("run"),
         binaries_dir: temp_dir.join("nothing"),
@@ -355,8 +355,12 @@ fn provisioner(temp_dir: &std::path::Path, directory: &Directory, env: &Env) -> 
         region: "us-east-1".into(),
         domains: Vec::new(),
         otlp_endpoint: None,
-    };
+    }
+}
 
+/// Returns a provisioner whose binaries directory does not exist, so that every attempt to start a node fails.
+fn provisioner(temp_dir: &std::path::Path, directory: &Directory, env: &Env) -> Provisioner {
+    let config = local_config(temp_dir);
     let rng = env.rng.clone();
     let machine_token_file = temp_dir.join("machine.token");
     let fleet_node_settings =

@@ -10,7 +10,7 @@ use crate::{
         rules::standalone::NOT_REQUESTED_REASON,
     },
     placement::{controller::HeadroomController, plan::headroom::declared_capacity},
-    testing::{ADMIN_TOKEN, ControlPlaneFixture},
+    testing::{ADMIN_TOKEN, ControlPlaneFixture, cell::empty_account_status},
     transfers::moves::plan::plan_move,
 };
 use bulkhead_api::{CellState, ClosedBy};
@@ -18,7 +18,7 @@ use bulkhead_hosting::files::to_toml;
 use bulkhead_model::{AccountId, Blueprint, CellId, Epoch, NodeId, api::cell::CellUsage};
 use bulkhead_transfer::{
     AccountPresence,
-    call::{self, AccountStatus, Call, TransferFailure},
+    call::{self, Call, TransferFailure},
 };
 use bytes::Bytes;
 use http::{Method, StatusCode};
@@ -139,17 +139,7 @@ async fn full_standalone_cell_accepts_accounts_and_causes_no_stamping() {
 }
 
 fn respond_with_empty_account(_: &Call) -> Bytes {
-    call::encode(&Ok::<_, TransferFailure>(AccountStatus {
-        presence: AccountPresence::Absent { last_epoch: Epoch(0) },
-        import_step: 0,
-        position: Bytes::new(),
-        next_feed_entry: None,
-        feed_end: 0,
-        first_feed_entry_as_owner: 0,
-        objects: 0,
-        bytes: 0,
-        is_busy: false,
-    }))
+    call::encode(&Ok::<_, TransferFailure>(empty_account_status(AccountPresence::Absent { last_epoch: Epoch(0) })))
 }
 
 #[tokio::test]

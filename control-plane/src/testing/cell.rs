@@ -9,7 +9,7 @@ use axum::{
     routing::{get, post, put},
 };
 use bulkhead_model::{
-    AccessKeyId, AccountId, AccountLimits, EffectiveLimits, Epoch, NodeId, Timestamp,
+    AccessKeyId, AccountId, AccountLimits, Az, CellId, EffectiveLimits, Epoch, NodeId, Timestamp,
     api::{
         cell::{
             AccessExplanation, AccountDocument, AccountLocks, AccountPurgeStatus, AccountUsage, CellLifecycle,
@@ -26,7 +26,8 @@ use bulkhead_model::{
     tombstone::Tombstone,
 };
 use bulkhead_transfer::{
-    call::{self, Call},
+    AccountPresence,
+    call::{self, AccountStatus, Call},
     endpoints::PUBLIC_KEY,
     ticket::PublicKey,
 };
@@ -260,13 +261,49 @@ async fn lifecycle(State(cell): State<SharedFakeCell>) -> axum::Json<CellLifecyc
     axum::Json(cell.lock().lifecycle.clone())
 }
 
+/// The status of a ready node that knows no members.
+pub fn ready_node_status(cell: CellId, node: NodeId, az: Az) -> NodeStatus {
+    NodeStatus {
+        cell,
+        node,
+        az,
+        blueprint_hash: String::new(),
+        build: String::new(),
+        ready: true,
+        is_serving: true,
+        readiness_blockers: Vec::new(),
+        leader: None,
+        term: 0,
+        applied_index: 0,
+        members: Vec::new(),
+        learners: Vec::new(),
+        roles: Vec::new(),
+        must_be_replaced: false,
+        missing_copies: None,
+        usage: CellUsage::default(),
+        fleet: None,
+        region: None,
+        s3_address: None,
+    }
+}
+
+pub fn empty_account_status(presence: AccountPresence) -> AccountStatus {
+    AccountStatus {
+        presence,
+        import_step: 0,
+        position: Bytes::new(),
+        next_feed_entry: None,
+        feed_end: 0,
+        first_feed_entry_as_owner: 0,
+        objects: 0,
+        bytes: 0,
+        is_busy: false,
+    }
+}
+
 async fn status(State(cell): State<SharedFakeCell>) -> axum::Json<NodeStatus> {
     let cell = cell.lock();
     axum::Json(NodeStatus {
-        cell: "c1".parse().expect("a valid name"),
-        node: NodeId(1),
-        az: "az-a".parse().expect("a valid name"),
-        blueprint_hash: String::new(),
         build: cell.build.clone().unwrap_or_else(|| BUILD.into()),
         ready: !cell.is_unready,
         is_serving: !cell.is_unready,
@@ -275,14 +312,9 @@ async fn status(State(cell): State<SharedFakeCell>) -> axum::Json<NodeStatus> {
         term: 1,
         applied_index: u64::from(!cell.has_empty_disk),
         members: if cell.has_empty_disk { Vec::new() } else { vec![member()] },
-        learners: Vec::new(),
-        roles: Vec::new(),
-        must_be_replaced: false,
         missing_copies: Some(0),
         usage: cell.reported_usage,
-        fleet: None,
-        region: None,
-        s3_address: None,
+        ..ready_node_status("c1".parse().expect("a valid name"), NodeId(1), "az-a".parse().expect("a valid name"))
     })
 }
 

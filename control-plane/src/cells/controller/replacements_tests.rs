@@ -1,7 +1,11 @@
 //! Tests of node replacement. The controller is restarted after every step, because the leader may crash at any point.
 
 use super::tests::{c2, cell_record, kill_all, local_provisioner, run_fresh_controller_once, stamp_until_active};
-use crate::{directory::command::Command, provision::Provisioner, testing::ControlPlaneFixture};
+use crate::{
+    directory::command::Command,
+    provision::Provisioner,
+    testing::{ControlPlaneFixture, cell::ready_node_status},
+};
 use axum::{
     Json, Router,
     extract::State,
@@ -11,7 +15,7 @@ use bulkhead_api::{CellNode, CellState};
 use bulkhead_hosting::process::ProcessManager;
 use bulkhead_model::{
     NodeId,
-    api::cell::{CellUsage, Member, NodeStatus, SetMembers},
+    api::cell::{Member, NodeStatus, SetMembers},
 };
 use bulkhead_service::http::{self as server, ListenerOptions};
 use http::{Method, StatusCode};
@@ -38,26 +42,13 @@ fn member(node: u64) -> Member {
 
 fn status(node: u64, group: &MockRaftGroup) -> NodeStatus {
     NodeStatus {
-        cell: c2(),
-        node: NodeId(node),
-        az: "az-a".parse().expect("a valid name"),
-        blueprint_hash: String::new(),
-        build: String::new(),
-        ready: true,
-        is_serving: true,
-        readiness_blockers: Vec::new(),
         leader: Some(NodeId(group.leader)),
         term: group.term,
         applied_index: 10,
         members: group.voters.iter().copied().map(member).collect(),
         learners: group.learners.iter().copied().map(member).collect(),
-        roles: Vec::new(),
-        must_be_replaced: false,
         missing_copies: Some(group.missing_copies),
-        usage: CellUsage::default(),
-        fleet: None,
-        region: None,
-        s3_address: None,
+        ..ready_node_status(c2(), NodeId(node), "az-a".parse().expect("a valid name"))
     }
 }
 

@@ -11,7 +11,7 @@ use crate::{
         local::{LocalConfig, files::FleetNodeSettings},
     },
     recovery::rules::compare::CellContents,
-    testing::{BLUEPRINT, BUILD, ControlPlaneFixture},
+    testing::{BLUEPRINT, BUILD, ControlPlaneFixture, cell::ready_node_status},
 };
 use axum::{
     Json, Router,
@@ -21,7 +21,7 @@ use bulkhead_api::{CellNode, CellState};
 use bulkhead_hosting::process::{ProcessManager, StopMode};
 use bulkhead_model::{
     Blueprint, CellId, NodeId,
-    api::cell::{CellUsage, NodeStatus, StoredAccount},
+    api::cell::{NodeStatus, StoredAccount},
 };
 use bulkhead_service::http::{self, ListenerOptions};
 use std::{
@@ -66,13 +66,9 @@ pub(super) fn local_provisioner(dir: &Path, fixture: &ControlPlaneFixture) -> Pr
     let [high, low] = fixture.cell_admin_address.port().to_be_bytes();
     let config = LocalConfig {
         cells_dir: fixture.cells_dir(),
-        run_dir: dir.join("run"),
         binaries_dir: dir.into(),
-        port_base: 9_100,
         node_addresses: vec![[127, 1, high, low].into()],
-        region: "us-east-1".into(),
-        domains: Vec::new(),
-        otlp_endpoint: None,
+        ..crate::testing::local_config(dir)
     };
 
     let rng = fixture.cx.env.rng.clone();
@@ -98,26 +94,10 @@ async fn spawn_mock_node(fixture: &ControlPlaneFixture, node: u64, form_group_ca
     let status_handler = move || {
         let ready = status_form_group_calls.load(Ordering::SeqCst) > 0;
         let status = NodeStatus {
-            cell: c2(),
-            node: NodeId(node),
-            az: status_az.clone(),
-            blueprint_hash: String::new(),
             build: BUILD.into(),
             ready,
             is_serving: ready,
-            readiness_blockers: Vec::new(),
-            leader: None,
-            term: 0,
-            applied_index: 0,
-            members: Vec::new(),
-            learners: Vec::new(),
-            roles: Vec::new(),
-            must_be_replaced: false,
-            missing_copies: None,
-            usage: CellUsage::default(),
-            fleet: None,
-            region: None,
-            s3_address: None,
+            ..ready_node_status(c2(), NodeId(node), status_az.clone())
         };
 
         std::future::ready(Json(status))

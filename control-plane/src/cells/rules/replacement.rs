@@ -311,10 +311,8 @@ fn wait(reason: &str) -> ReplacementAction {
 #[cfg(test)]
 pub mod tests {
     use super::*;
-    use bulkhead_model::{
-        Az, CellId,
-        api::cell::{CellUsage, MemberRole},
-    };
+    use crate::testing::cell::ready_node_status;
+    use bulkhead_model::{Az, CellId, api::cell::MemberRole};
     use std::net::SocketAddr;
 
     const OLD: NodeId = NodeId(1);
@@ -336,26 +334,13 @@ pub mod tests {
     pub fn node_status(node: u64, leader: u64, voters: &[u64], learners: &[u64]) -> NodeStatus {
         let cell: CellId = "c1".parse().expect("a valid name");
         NodeStatus {
-            cell,
-            node: NodeId(node),
-            az: az(),
-            blueprint_hash: String::new(),
-            build: String::new(),
-            ready: true,
-            is_serving: true,
-            readiness_blockers: Vec::new(),
             leader: Some(NodeId(leader)),
             term: 1,
             applied_index: 5_000,
             members: voters.iter().copied().map(member).collect(),
             learners: learners.iter().copied().map(member).collect(),
-            roles: Vec::new(),
-            must_be_replaced: false,
             missing_copies: Some(0),
-            usage: CellUsage::default(),
-            fleet: None,
-            region: None,
-            s3_address: None,
+            ..ready_node_status(cell, NodeId(node), az())
         }
     }
 

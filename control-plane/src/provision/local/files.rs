@@ -206,14 +206,9 @@ mod tests {
     fn secrets_are_private_and_are_not_overwritten() {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let config = LocalConfig {
-            cells_dir: dir.path().join("cells"),
-            run_dir: dir.path().join("run"),
             binaries_dir: dir.path().into(),
-            port_base: 9100,
-            node_addresses: Vec::new(),
-            region: "us-east-1".into(),
             domains: vec!["localhost".into()],
-            otlp_endpoint: None,
+            ..crate::testing::local_config(dir.path())
         };
 
         let fleet_settings = FleetNodeSettings {

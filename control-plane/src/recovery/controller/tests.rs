@@ -18,7 +18,7 @@ fn account(n: u64) -> AccountId {
     AccountId::new(AccountId::FIRST + n).expect("in range")
 }
 
-fn stored_account(n: u64) -> StoredAccount {
+pub(super) fn stored_account(n: u64) -> StoredAccount {
     StoredAccount {
         account_id: account(n),
         display_name: "Ada".into(),

@@ -12,10 +12,7 @@ use crate::{
     testing::ControlPlaneFixture,
 };
 use bulkhead_api::{CellState, OperationState};
-use bulkhead_model::{
-    AccountId, AccountLimits, CellId, Epoch,
-    api::{cell::StoredAccount, control_plane::Quota},
-};
+use bulkhead_model::{AccountId, AccountLimits, CellId, api::cell::StoredAccount};
 use bulkhead_raft_store::StateReader as _;
 use futures::{StreamExt as _, stream};
 
@@ -105,22 +102,8 @@ async fn reappeared_cell_is_retired_only_after_its_writes_are_saved_or_discarded
     fixture.propose(Command::WriteOffCell { cell: c1(), progress_message: "n".into() }).await;
     write_off::run_pass(&fixture.cx.directory).await.expect("readable");
 
-    let stored_account = |n| StoredAccount {
-        account_id: account(n),
-        display_name: "n".into(),
-        email: format!("a{n}@example.com"),
-        epoch: Epoch(1),
-        keys: Vec::new(),
-        limits: AccountLimits::default(),
-        limits_version: 0,
-        quota: Quota::default(),
-        reserved: Default::default(),
-        suspended: false,
-        disabled_keys: Vec::new(),
-        settings_version: 0,
-    };
-
-    fixture.fake_cell.lock().inventory = Some(CellContents { accounts: vec![stored_account(1)], buckets: Vec::new() });
+    let stored_account = StoredAccount { keys: Vec::new(), ..super::tests::stored_account(1) };
+    fixture.fake_cell.lock().inventory = Some(CellContents { accounts: vec![stored_account], buckets: Vec::new() });
     run_fresh_controller_once(&fixture, &fixture.cx.provisioner).await;
     assert_eq!(fixture.cell_record("c1").state, CellState::Dismantling { release_name: false });
 

@@ -2,6 +2,7 @@
 
 use super::plan::{self, Destinations, ReplicationSource};
 use crate::cell_client::tickets::TransferAccess;
+use crate::testing::cell::empty_account_status;
 use axum::{Router, routing::post};
 use bulkhead_model::{AccountId, CellId, Epoch};
 use bulkhead_service::{
@@ -58,17 +59,7 @@ fn respond(
     } else if call == (Call::StoreReplica { replica: access.cell.to_string().into() }) {
         let presence = AccountPresence::Serving { epoch: Epoch(1) };
         let position = Bytes::new();
-        let response = ImportReceipt::Imported(AccountStatus {
-            presence,
-            import_step: 0,
-            position,
-            next_feed_entry: None,
-            feed_end: 0,
-            first_feed_entry_as_owner: 0,
-            objects: 0,
-            bytes: 0,
-            is_busy: false,
-        });
+        let response = ImportReceipt::Imported(AccountStatus { position, ..empty_account_status(presence) });
         encode_ok(WithReceipt { response, receipt: None })
     } else if let Call::RecordReplicationOutcomes { versions, .. } = call {
         outcome_sender.try_send(versions).expect("the channel has capacity");

@@ -1,7 +1,7 @@
 //! Tests of a cutover whose transfer worker dies or overstates its progress.
 
 use super::move_throttle;
-use crate::testing::ControlPlaneFixture;
+use crate::testing::{ControlPlaneFixture, cell::empty_account_status};
 use bulkhead_model::{AccountId, CellId, ClaimId, Epoch};
 use bulkhead_transfer::{
     AccountPresence, CellClient, Move, MoveDirectory, MoveEvent, MoveStep, Mover, ProgressStream, TransferWorkers,
@@ -61,17 +61,7 @@ fn respond_with_incomplete_undo_log(call: &Call) -> Bytes {
     } else if *call == Call::GetDigests {
         encode_ok(AccountDigests { presence, account: Digest { rows: 0, checksum: [0; 4] }, buckets: BTreeMap::new() })
     } else {
-        encode_ok(AccountStatus {
-            presence,
-            import_step: 0,
-            position,
-            next_feed_entry: None,
-            feed_end: 0,
-            first_feed_entry_as_owner: 0,
-            objects: 0,
-            bytes: 0,
-            is_busy: false,
-        })
+        encode_ok(AccountStatus { position, ..empty_account_status(presence) })
     }
 }
 

@@ -9,7 +9,7 @@ use super::{
 };
 use crate::{
     dispatch::{JobUpdate, NO_WORKER_ERROR_PREFIX},
-    testing::{ADMIN_TOKEN, ControlPlaneFixture},
+    testing::{ADMIN_TOKEN, ControlPlaneFixture, cell::empty_account_status},
     transfers::moves::controller::jobs::{self, DueCopies},
 };
 use bulkhead_api::SyncPoint;
@@ -53,17 +53,7 @@ fn permanent_failure_response(reason: &str) -> Bytes {
 }
 
 fn status(presence: AccountPresence, import_step: u64) -> AccountStatus {
-    AccountStatus {
-        presence,
-        import_step,
-        position: Bytes::new(),
-        next_feed_entry: Some(0),
-        feed_end: 1,
-        first_feed_entry_as_owner: 0,
-        objects: 0,
-        bytes: 0,
-        is_busy: false,
-    }
+    AccountStatus { import_step, next_feed_entry: Some(0), feed_end: 1, ..empty_account_status(presence) }
 }
 
 fn digests(rows: u64) -> AccountDigests {
