@@ -3,10 +3,7 @@
 use super::fleet::{Fleet, FleetProvisioner, WaitOutcome};
 use anyhow::Context as _;
 use bulkhead_api::{CellState, CreateAccount, CreatedAccount, WrittenOffAccount};
-use bulkhead_model::{
-    AccountLimits,
-    api::control_plane::{ClaimBucket, ClaimResponse, Quota, Reservation},
-};
+use bulkhead_model::api::control_plane::{ClaimBucket, ClaimResponse};
 use http::Method;
 use std::time::Duration;
 
@@ -80,17 +77,7 @@ async fn write_off_with_crash(fleet: &mut Fleet, cell: &str, crash_step: u64) ->
 async fn create_account_with_buckets(fleet: &Fleet) -> anyhow::Result<()> {
     let api = fleet.api_client();
     let email = "ada@example.com".to_owned();
-    let request = CreateAccount {
-        name: "Ada".into(),
-        email,
-        limits: AccountLimits::default(),
-        quota: Quota::default(),
-        reserve: Reservation::default(),
-        unlimited: Vec::new(),
-        regions: Vec::new(),
-        anti_affinity_group: None,
-        key: None,
-    };
+    let request = CreateAccount { name: "Ada".into(), email, ..CreateAccount::default() };
 
     let created: CreatedAccount = api.call_json(Method::POST, "/v1/accounts", Some(&request), CALL_TIMEOUT).await?;
     for bucket in BUCKETS {

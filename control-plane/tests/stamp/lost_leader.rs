@@ -5,8 +5,8 @@ use super::fleet::{Fleet, FleetProvisioner, TIMEOUT};
 use anyhow::Context as _;
 use bulkhead_api::{Account, Bucket, CellState, CreateAccount, CreatedAccount};
 use bulkhead_model::{
-    AccountId, AccountLimits,
-    api::control_plane::{ClaimBucket, ClaimResponse, Quota, Reservation},
+    AccountId,
+    api::control_plane::{ClaimBucket, ClaimResponse},
 };
 use bulkhead_service::{client::FailoverClient, env::Clock};
 use http::Method;
@@ -155,17 +155,7 @@ async fn run_workload(api: &FailoverClient, round: usize, workload: &RefCell<Wor
 }
 
 async fn create_account(api: &FailoverClient, name: &str) -> anyhow::Result<AccountId> {
-    let request = CreateAccount {
-        name: name.into(),
-        email: format!("{name}@example.com"),
-        limits: AccountLimits::default(),
-        quota: Quota::default(),
-        reserve: Reservation::default(),
-        unlimited: Vec::new(),
-        regions: Vec::new(),
-        anti_affinity_group: None,
-        key: None,
-    };
+    let request = CreateAccount { name: name.into(), email: format!("{name}@example.com"), ..CreateAccount::default() };
 
     let created: CreatedAccount = api
         .call_json(Method::POST, "/v1/accounts", Some(&request), CALL_TIMEOUT)

@@ -9,8 +9,8 @@ use crate::{CliError, Connection, endpoints::accounts};
 use bulkhead_api::{Account, CreateAccount, CreatedAccount, CreatedKey};
 use bulkhead_hosting::files::write_atomically;
 use bulkhead_model::{
-    AccountId, AccountLimits,
-    api::control_plane::{AccountState, Quota, Reservation, ResourceKind},
+    AccountId,
+    api::control_plane::{AccountState, ResourceKind},
 };
 use std::fs;
 
@@ -58,14 +58,9 @@ async fn create(api: &Connection) -> Result<Credentials, CliError> {
     let request = CreateAccount {
         name: DEV_ACCOUNT_NAME.into(),
         email: DEV_ACCOUNT_EMAIL.into(),
-        limits: AccountLimits::default(),
-        quota: Quota::default(),
-        reserve: Reservation::default(),
         // The machine belongs to the developer, so the account may use all of its storage.
         unlimited: vec![ResourceKind::Bytes, ResourceKind::Objects],
-        regions: Vec::new(),
-        anti_affinity_group: None,
-        key: None,
+        ..CreateAccount::default()
     };
 
     let created_account = api.call_with_body(accounts::CREATE, &request).await?;
