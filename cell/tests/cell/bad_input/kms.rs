@@ -6,7 +6,7 @@
 use super::{
     client::{Client, TestRequest, TestResponse},
     cluster::Cluster,
-    identities::{PROPAGATION_TIMEOUT, call_iam, create_user_client},
+    identities::{call_iam, create_user_client},
     kms_usage,
 };
 use bulkhead_model::headers;
@@ -18,10 +18,6 @@ pub(super) const ACCOUNT: &str = "100000000000";
 async fn named_key_management_and_use_follow_policies() {
     let cluster = Cluster::start().await;
     let root = cluster.client(0);
-    let until_kms_is_available = async { while call_kms(&root, "ListKeys", json!({})).await.status != 200 {} };
-    tokio::time::timeout(PROPAGATION_TIMEOUT, until_kms_is_available)
-        .await
-        .expect("the cell upgrades to the data format that supports encryption");
 
     check_key_lifecycle(&root).await;
     check_aliases(&root).await;

@@ -22,32 +22,13 @@ fn version_id_of(response: &TestResponse) -> String {
 
 pub async fn run_all(client: &Client) {
     let create_request = bucket_request("PUT", "").header("x-amz-bucket-object-lock-enabled", "true");
-    create_bucket_after_format_upgrade(client, create_request).await;
+    expect_ok(client.send(create_request).await);
     let status = expect_ok(client.send(bucket_request("GET", "?versioning")).await).text();
     assert!(status.contains("<Status>Enabled</Status>"), "{status}");
     check_versions(client).await;
     check_locks(client).await;
     check_tags(client).await;
     check_lifecycle(client).await;
-}
-
-/// A new cell upgrades its data format within seconds. Until then, calls that need the new format return `503`, and
-/// clients retry them.
-async fn create_bucket_after_format_upgrade(client: &Client, create: TestRequest) {
-    let until_available = async {
-        loop {
-            let response = client.send(create.clone()).await;
-            if response.status != 503 {
-                return response;
-            }
-        }
-    };
-
-    expect_ok(
-        tokio::time::timeout(std::time::Duration::from_secs(60), until_available)
-            .await
-            .expect("the cell upgrades its data format"),
-    );
 }
 
 async fn check_versions(client: &Client) {
