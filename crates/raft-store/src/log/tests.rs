@@ -4,9 +4,8 @@ use super::*;
 use crate::{
     apply::StateMachineAdapter,
     machine::{ApplyOutput, StateColumnFamily, StateMachine, StateReader, StoreError},
-    medium::StorageMedium,
     snapshot::Checkpoints,
-    store::{OpenMode, Store},
+    store::{OpenMode, tests::open_in},
     types::Command,
 };
 use openraft::{
@@ -43,15 +42,7 @@ impl StoreBuilder<TypeConfig, LogStore, StateMachineAdapter, TempDir> for TestSt
     async fn build(&self) -> Result<(TempDir, LogStore, StateMachineAdapter), StorageError<TypeConfig>> {
         let dir = TempDir::new().expect("a directory");
         let machine = Arc::new(NoopMachine);
-        let store = Store::open(
-            dir.path().join("state"),
-            machine.families(),
-            1 << 20,
-            Default::default(),
-            StorageMedium::Files,
-            OpenMode::CreateIfMissing,
-        )
-        .expect("a state");
+        let store = open_in(dir.path(), machine.families(), OpenMode::CreateIfMissing).expect("a state");
 
         let checkpoints = Checkpoints::open(dir.path()).expect("checkpoints");
         let log = open_log(dir.path()).await;

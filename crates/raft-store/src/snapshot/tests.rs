@@ -5,9 +5,8 @@ use crate::{
     limits::{CHECKPOINT_SEND_STALL_TIMEOUT, CHECKPOINT_TRANSFER_TIMEOUT},
     log_pins::LogPins,
     machine::{StateColumnFamily, StateReader},
-    medium::StorageMedium,
     network::{NetworkFactory, PeerRpc},
-    store::{OpenMode, Store, WriteStallPolicy},
+    store::{OpenMode, Store, WriteStallPolicy, tests::open_in},
     types::{LogId, Peer, Vote},
 };
 use bulkhead_service::{
@@ -34,15 +33,7 @@ fn log_id(index: u64) -> LogId {
 }
 
 fn store_with_one_row(dir: &TempDir, index: u64) -> Store {
-    let store = Store::open(
-        dir.path().join("state"),
-        &FAMILIES,
-        1 << 20,
-        Default::default(),
-        StorageMedium::Files,
-        OpenMode::CreateIfMissing,
-    )
-    .expect("the store opens");
+    let store = open_in(dir.path(), &FAMILIES, OpenMode::CreateIfMissing).expect("the store opens");
 
     let database = store.database();
     let mut batch = database.new_batch();
@@ -109,15 +100,7 @@ async fn received_checkpoint_can_be_installed() {
         receive_checkpoint(&receiver_checkpoints, &Tasks::default(), encoded.as_slice()).await.expect("received");
     assert_eq!((vote, received.applied_state().last_log_id), (Vote::new_committed(1, 1), Some(log_id(5))));
 
-    let receiver_store = Store::open(
-        receiver_dir.path().join("state"),
-        &FAMILIES,
-        1 << 20,
-        Default::default(),
-        StorageMedium::Files,
-        OpenMode::CreateIfMissing,
-    )
-    .expect("the store opens");
+    let receiver_store = open_in(receiver_dir.path(), &FAMILIES, OpenMode::CreateIfMissing).expect("the store opens");
 
     receiver_store.install_checkpoint(&received.database_dir(), Some(&log_id(5))).expect("installed");
     drop(received);

@@ -333,4 +333,4 @@ fn io_error(action: &str, path: &Path, error: &io::Error) -> StoreError {
 #[cfg(test)]
 mod golden;
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;

@@ -12,16 +12,17 @@ const LARGE_VALUES_FAMILY: StateColumnFamily =
     StateColumnFamily { index: 1, name: "large", has_large_values: true, is_listed: false };
 static FAMILIES: [StateColumnFamily; 2] = [SMALL_VALUES_FAMILY, LARGE_VALUES_FAMILY];
 
+/// Opens the store in the folder `state` of `dir`.
+pub(crate) fn open_in(
+    dir: &std::path::Path,
+    families: &'static [StateColumnFamily],
+    mode: OpenMode,
+) -> Result<Store, StoreError> {
+    Store::open(dir.join("state"), families, 1 << 20, Default::default(), StorageMedium::Files, mode)
+}
+
 fn open(dir: &TempDir) -> Store {
-    Store::open(
-        dir.path().join("state"),
-        &FAMILIES,
-        1 << 20,
-        Default::default(),
-        StorageMedium::Files,
-        OpenMode::CreateIfMissing,
-    )
-    .expect("the store opens")
+    open_in(dir.path(), &FAMILIES, OpenMode::CreateIfMissing).expect("the store opens")
 }
 
 fn log_id(index: u64) -> LogId {
@@ -267,14 +268,7 @@ fn files_with_unpartitioned_index_and_filter_stay_readable() {
 fn older_build_opens_a_store_with_an_unknown_family() {
     let dir = TempDir::new().expect("a directory");
     apply_entry(&open(&dir), 7, b"v");
-    let old_store = Store::open(
-        dir.path().join("state"),
-        &FAMILIES[..1],
-        1 << 20,
-        Default::default(),
-        StorageMedium::Files,
-        OpenMode::CreateIfMissing,
-    );
+    let old_store = open_in(dir.path(), &FAMILIES[..1], OpenMode::CreateIfMissing);
 
     assert_eq!(read_value(&old_store.expect("the store opens").view(), SMALL_VALUES_FAMILY), Some(b"v".to_vec()));
     assert_eq!(read_value(&open(&dir).view(), LARGE_VALUES_FAMILY), Some(b"v".to_vec()), "nothing was lost meanwhile");
@@ -359,14 +353,7 @@ fn missing_current_file_is_reported_as_corruption() {
     drop(open(&dir));
     std::fs::remove_file(dir.path().join("state/CURRENT")).expect("removed");
 
-    let reopened = Store::open(
-        dir.path().join("state"),
-        &FAMILIES,
-        1 << 20,
-        Default::default(),
-        StorageMedium::Files,
-        OpenMode::CreateIfMissing,
-    );
+    let reopened = open_in(dir.path(), &FAMILIES, OpenMode::CreateIfMissing);
 
     assert!(matches!(reopened.map(drop), Err(StoreError::Corrupt { .. })));
 }
@@ -377,14 +364,7 @@ fn missing_generation_is_an_error_for_an_existing_node() {
     drop(open(&dir));
     fs::remove_dir_all(dir.path().join("state/g-0000000001")).expect("removed");
 
-    let reopened = Store::open(
-        dir.path().join("state"),
-        &FAMILIES,
-        1 << 20,
-        Default::default(),
-        StorageMedium::Files,
-        OpenMode::MustExist,
-    );
+    let reopened = open_in(dir.path(), &FAMILIES, OpenMode::MustExist);
 
     assert!(
         matches!(reopened.map(drop), Err(StoreError::Store(_))),
