@@ -570,16 +570,7 @@ mod tests {
         let deadline = bulkhead_service::env::Clock::system().now();
         let account = account(0);
         let request_id = RequestId(1);
-        Caller {
-            account,
-            requester: Arc::new(requester),
-            request_id,
-            routed_account_and_epoch: None,
-            deadline,
-            admission: None,
-            version_origin: None,
-            call: None,
-        }
+        Caller::internal(account, requester, request_id, deadline)
     }
 
     fn root(n: u64) -> bulkhead_policy::Caller {
