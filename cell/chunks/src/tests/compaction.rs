@@ -41,9 +41,7 @@ impl ReferenceChecker for FakeReferenceChecker {
 
 pub async fn store_with_chunks(disk: &FaultyDisk, numbers: Range<u64>) -> LocalStore {
     let store = open_store(disk).await;
-    for number in numbers {
-        store.put(chunk(number, CHUNK_LEN), deadline()).await.expect("stored");
-    }
+    put_all(&store, numbers, CHUNK_LEN).await;
     store
 }
 

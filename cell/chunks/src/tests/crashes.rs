@@ -17,9 +17,7 @@ async fn acknowledged_chunks_survive_a_crash() {
     for seed in 0..20 {
         let disk = new_disk(seed);
         let store = open_store(&disk).await;
-        for number in 0..12 {
-            store.put(chunk(number, 150_000), deadline()).await.expect("stored");
-        }
+        put_all(&store, 0..12, 150_000).await;
 
         let store = open_store(&disk.simulate_power_loss()).await;
         for number in 0..12 {
@@ -52,9 +50,7 @@ async fn any_range_returns_the_stored_bytes() {
 async fn no_extent_is_scanned_after_a_clean_shutdown() {
     let disk = new_disk(0);
     let store = open_store(&disk).await;
-    for number in 0..20 {
-        store.put(chunk(number, CHUNK_BYTES), deadline()).await.expect("stored");
-    }
+    put_all(&store, 0..20, CHUNK_BYTES).await;
     store.shutdown().await;
     let store = open_store(&disk.simulate_process_kill()).await;
     assert_eq!((store.open_report().scanned_extents, store.open_report().chunk_count), (0, 20));
@@ -124,9 +120,7 @@ async fn read_error_at_open_loses_no_chunk_permanently() {
     for failing_read_index in 0..12 {
         let disk = new_disk(0);
         let store = open_store(&disk).await;
-        for number in 0..3 {
-            store.put(chunk(number, 150_000), deadline()).await.expect("stored");
-        }
+        put_all(&store, 0..3, 150_000).await;
 
         let disk = disk.simulate_process_kill();
         disk.schedule_fault(DiskFault::ReadError(failing_read_index));
@@ -175,9 +169,7 @@ async fn opening_the_store_syncs_records_before_indexing_them() {
 async fn partly_unreadable_extent_is_not_sealed() {
     let disk = new_disk(0);
     let store = open_store(&disk).await;
-    for number in 0..3 {
-        store.put(chunk(number, 150_000), deadline()).await.expect("stored");
-    }
+    put_all(&store, 0..3, 150_000).await;
 
     let disk = disk.simulate_process_kill();
     let len = disk.open(&ExtentId(0).to_string()).and_then(|file| file.len()).expect("known");

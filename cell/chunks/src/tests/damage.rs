@@ -69,9 +69,7 @@ async fn read_that_runs_out_of_memory_keeps_the_copy() {
 async fn damaged_record_does_not_hide_later_records() {
     let disk = new_disk(0);
     let store = open_store(&disk).await;
-    for number in 0..3 {
-        store.put(chunk(number, 5_000), deadline()).await.expect("stored");
-    }
+    put_all(&store, 0..3, 5_000).await;
 
     // Damage the magic number of the second of three records, in an extent without a footer.
     flip_bit(&disk, PAGE_BYTES + record_bytes(5_000), 0);
@@ -87,9 +85,7 @@ async fn damaged_footer_or_header_loses_no_chunk() {
     for (offset, expected_scans) in [(16, 0), (footer_offset, 1), (footer_offset + PAGE_BYTES + 12, 1)] {
         let disk = new_disk(0);
         let store = open_store(&disk).await;
-        for number in 0..3 {
-            store.put(chunk(number, 5_000), deadline()).await.expect("stored");
-        }
+        put_all(&store, 0..3, 5_000).await;
 
         store.shutdown().await;
         flip_bit(&disk, offset, 0);
@@ -154,9 +150,7 @@ async fn torn_record_is_discarded() {
     const CHUNK_LEN: u32 = 100_000;
     let disk = new_disk(0);
     let store = open_store(&disk).await;
-    for number in 0..3 {
-        store.put(chunk(number, CHUNK_LEN), deadline()).await.expect("stored");
-    }
+    put_all(&store, 0..3, CHUNK_LEN).await;
 
     drop(store);
     // Simulates a power failure during the write of the third record: its header was written, but its end was not.

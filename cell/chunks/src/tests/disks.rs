@@ -3,7 +3,7 @@
 use super::{
     EXTENT_BYTES, LARGE_DISK_BYTES, chunk, chunk_data, chunk_id,
     compaction::{FakeReferenceChecker, compact_all, free_chunks},
-    config, deadline, read_chunk,
+    config, deadline, put_all, read_chunk,
 };
 use crate::{
     ChunkDirectories, CompactionBudget, CompactionOutcome, CopyHealth, DiskChangeError, DiskFactory, DiskOutage,
@@ -41,9 +41,7 @@ pub async fn wait_until(condition_description: &str, condition: impl Fn() -> boo
 }
 
 pub async fn put_chunks(store: &LocalStore, numbers: impl IntoIterator<Item = u64>) {
-    for number in numbers {
-        store.put(chunk(number, SMALL_CHUNK_LEN), deadline()).await.expect("stored");
-    }
+    put_all(store, numbers, SMALL_CHUNK_LEN).await;
 }
 
 pub async fn assert_has_exactly_chunks(store: &LocalStore, numbers: Range<u64>) {

@@ -18,9 +18,7 @@ const CHUNKS_BEFORE_GROWTH: u64 = 6;
 
 async fn open_with_chunks(config: LocalStoreConfig, disk: &FaultyDisk, chunk_count: u64) -> LocalStore {
     let store = LocalStore::open(config, Arc::new(disk.clone()), &Env::for_tests(7)).await.expect("the store opens");
-    for number in 0..chunk_count {
-        store.put(chunk(number, CHUNK_LEN), deadline()).await.expect("stored");
-    }
+    put_all(&store, 0..chunk_count, CHUNK_LEN).await;
     store
 }
 

@@ -18,9 +18,7 @@ const fn test_record_bytes() -> u64 {
 
 async fn store_with_chunks(disk: &FaultyDisk, numbers: std::ops::Range<u64>) -> LocalStore {
     let store = open_store(disk).await;
-    for number in numbers {
-        store.put(chunk(number, CHUNK_LEN), deadline()).await.expect("stored");
-    }
+    put_all(&store, numbers, CHUNK_LEN).await;
     store
 }
 

@@ -63,6 +63,12 @@ pub fn deadline() -> Instant {
     Env::system().clock.now() + Duration::from_secs(60)
 }
 
+pub async fn put_all(store: &LocalStore, numbers: impl IntoIterator<Item = u64>, len: u32) {
+    for number in numbers {
+        store.put(chunk(number, len), deadline()).await.expect("stored");
+    }
+}
+
 pub async fn open_store(disk: &FaultyDisk) -> LocalStore {
     let env = Env::for_tests(7);
     LocalStore::open(config(1), Arc::new(disk.clone()), &env).await.expect("the store opens")

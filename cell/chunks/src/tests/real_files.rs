@@ -63,9 +63,7 @@ async fn record_half_written_by_a_killed_process_is_discarded() {
     let dir = tempfile::tempdir().expect("a directory");
     let crashed_dir = tempfile::tempdir().expect("a directory");
     let store = open_store_in_dir(dir.path()).await;
-    for number in 0..3 {
-        store.put(chunk(number, CHUNK_LEN), deadline()).await.expect("stored");
-    }
+    put_all(&store, 0..3, CHUNK_LEN).await;
 
     let name = ExtentId(0).to_string();
     fs::copy(dir.path().join(&name), crashed_dir.path().join(&name)).expect("copied while the store is running");

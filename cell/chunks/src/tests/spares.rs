@@ -33,9 +33,7 @@ async fn reused_file_has_only_its_new_records_after_a_crash() {
         free_chunks(&store, 0..6);
         compact_all(&store, &FakeReferenceChecker::new([6])).await;
         assert_eq!(spare_count(&disk), 1);
-        for number in 7..13 {
-            store.put(chunk(number, CHUNK_LEN), deadline()).await.expect("stored");
-        }
+        put_all(&store, 7..13, CHUNK_LEN).await;
 
         assert_eq!(spare_count(&disk), 0, "the third extent reused the spare");
         let store = open_store(&disk.simulate_power_loss()).await;
@@ -129,9 +127,7 @@ async fn prefill_stops_when_the_spare_becomes_an_extent() {
     let disk = new_disk(0);
     let store = store_with_chunks(&disk, 0..6).await;
     assert!(store.prefill_spare_extents().await);
-    for number in 6..15 {
-        store.put(chunk(number, CHUNK_LEN), deadline()).await.expect("stored");
-    }
+    put_all(&store, 6..15, CHUNK_LEN).await;
 
     assert_eq!(spare_count(&disk), 0, "the third extent reused the spare");
     assert!(store.prefill_spare_extents().await && store.prefill_spare_extents().await, "another spare is made");
