@@ -1,7 +1,7 @@
 //! The stored records of declarations, and their keys in [`META`](crate::directory::keys::META).
 
-use crate::directory::format::{V14, tagged_record};
-use bulkhead_model::AccountId;
+use crate::directory::format::V14;
+use bulkhead_model::{AccountId, tagged_record};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 

@@ -59,31 +59,6 @@ pub const V14: u8 = 14;
 /// The newest format that this build reads.
 pub const NEWEST: u8 = V14;
 
-/// Implements [`Record`] for a type that is stored as [`Tagged`](bulkhead_model::tagged::Tagged), which every new
-/// record should be. After the type's first format, list each field that was added later with its format.
-macro_rules! tagged_record {
-    ($record:ty => $name:literal, $first_format:expr $(, $field:ident: $format:expr)*) => {
-        impl $crate::directory::format::Record for $record {
-            const TYPE_NAME: &'static str = $name;
-            const NEWEST_FORMAT: u8 = $crate::directory::format::NEWEST;
-
-            fn version(&self) -> u8 {
-                $first_format$(.max(if bulkhead_model::record::is_default(&self.$field) { 0 } else { $format }))*
-            }
-
-            fn write(&self, _format: u8, bytes: Vec<u8>) -> Vec<u8> {
-                bulkhead_model::record::append_unversioned(&bulkhead_model::tagged::Tagged(self), bytes)
-            }
-
-            fn read(_format: u8, body: &[u8]) -> Result<(Self, usize), bulkhead_model::record::BodyError> {
-                let (value, rest) = postcard::take_from_bytes::<bulkhead_model::tagged::Tagged<Self>>(body)?;
-                Ok((value.0, rest.len()))
-            }
-        }
-    };
-}
-pub(crate) use tagged_record;
-
 records! {
     V1;
     EmailOwner => "email",

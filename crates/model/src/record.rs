@@ -125,6 +125,30 @@ macro_rules! records {
     )+)+};
 }
 
+/// Implements [`Record`] for a type that is stored as [`Tagged`](crate::tagged::Tagged), which every new record should
+/// be. After the type's first format, list each field that was added later with its format, oldest first.
+#[macro_export]
+macro_rules! tagged_record {
+    ($record:ty => $name:literal, $first_format:expr $(, $field:ident: $format:expr)*) => {
+        impl $crate::record::Record for $record {
+            const TYPE_NAME: &'static str = $name;
+            const NEWEST_FORMAT: u8 = *[$first_format $(, $format)*].last().expect("there is a first format");
+
+            fn version(&self) -> u8 {
+                $first_format$(.max(if $crate::record::is_default(&self.$field) { 0 } else { $format }))*
+            }
+
+            fn write(&self, _format: u8, bytes: Vec<u8>) -> Vec<u8> {
+                $crate::record::append_unversioned(&$crate::tagged::Tagged(self), bytes)
+            }
+
+            fn read(_format: u8, body: &[u8]) -> Result<(Self, usize), $crate::record::BodyError> {
+                $crate::record::read_padded(None, body, 0).map(|($crate::tagged::Tagged(value), rest)| (value, rest))
+            }
+        }
+    };
+}
+
 #[doc(hidden)]
 pub fn is_default<T: Default + PartialEq>(field: &T) -> bool {
     *field == T::default()

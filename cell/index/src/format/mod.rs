@@ -45,9 +45,9 @@ use super::{
     website::WebsiteConfig,
 };
 use crate::rewind::Rewind;
-use bulkhead_model::tagged::Tagged;
+use bulkhead_model::tagged_record;
 pub use bulkhead_raft_store::record::{FormatError, Record, decode, encode};
-use bulkhead_raft_store::{fields_added_later, record, records};
+use bulkhead_raft_store::{fields_added_later, records};
 
 /// The first format.
 const V1: u8 = 1;
@@ -174,31 +174,6 @@ records! {
     PausedItem => "a paused rule",
     ReplicationSummary => "the deliveries to a destination",
     OriginalConfigItem => "withdrawn access";
-}
-
-/// Implements [`Record`] for a type that is stored as [`Tagged`], which every new record should be. After the type's
-/// first format, list each field that was added later with its format. A value that sets such a field is then not
-/// imported into a cell that cannot read it.
-macro_rules! tagged_record {
-    ($record:ty => $name:literal, $first_format:expr $(, $field:ident: $format:expr)*) => {
-        impl Record for $record {
-            const TYPE_NAME: &'static str = $name;
-            const NEWEST_FORMAT: u8 = NEWEST_FORMAT;
-
-            fn version(&self) -> u8 {
-                $first_format$(.max(if record::is_default(&self.$field) { 0 } else { $format }))*
-            }
-
-            fn write(&self, _format: u8, bytes: Vec<u8>) -> Vec<u8> {
-                record::append_unversioned(&Tagged(self), bytes)
-            }
-
-            fn read(_format: u8, body: &[u8]) -> Result<(Self, usize), record::BodyError> {
-                let (Tagged(value), rest) = postcard::take_from_bytes::<Tagged<Self>>(body)?;
-                Ok((value, rest.len()))
-            }
-        }
-    };
 }
 
 tagged_record!(BucketHistory => "the history of a bucket", V16);

@@ -1,8 +1,8 @@
 //! Records of the backups of accounts, and of restores from them.
 
-use crate::directory::format::{Record, V11, V13, V14, tagged_record};
+use crate::directory::format::{Record, V11, V13, V14};
 use bulkhead_api::{BackupRestore, BackupScope, BackupTarget};
-use bulkhead_model::{AccountId, CellId, Epoch, HostName, NodeId, Timestamp};
+use bulkhead_model::{AccountId, CellId, Epoch, HostName, NodeId, Timestamp, tagged_record};
 use bulkhead_raft_store::{fields_added_later, records};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
