@@ -31,12 +31,3 @@ pub mod secrets;
 pub mod supervisor;
 
 pub use endpoint::router_serves_only_plain_http;
-
-/// Prepares a [cold start](bulkhead_hosting::cold_start). A failure must not keep the machine's processes down.
-async fn retire_old_builds(host_dir: &bulkhead_hosting::host_dir::HostDir) {
-    match bulkhead_hosting::cold_start::retire_old_builds(host_dir).await {
-        Ok(builds) if builds.is_empty() => {}
-        Ok(builds) => tracing::info!(?builds, "this program replaces builds that are too old for a rollout"),
-        Err(error) => tracing::warn!(%error, "cannot check whether the installed builds are too old for a rollout"),
-    }
-}

@@ -10,6 +10,7 @@ use super::{
 };
 use anyhow::Context as _;
 use bulkhead_hosting::{
+    cold_start,
     files::create_private_dir,
     host_dir::{self, HostDir},
     limits::{DOWNLOAD_RETRY_PAUSE, RECONCILE_INTERVAL, REPORT_POLL_INTERVAL},
@@ -127,7 +128,13 @@ async fn run(arguments: Arguments) -> anyhow::Result<()> {
         listener.with_context(|| format!("cannot listen on {address}"))?;
     }
 
-    crate::retire_old_builds(&host_dir).await;
+    // A failure must not keep the machine's processes down.
+    match cold_start::retire_old_builds_if_requested(&host_dir).await {
+        Ok(builds) if builds.is_empty() => {}
+        Ok(builds) => tracing::info!(?builds, "this program replaces builds that are too old for a rollout"),
+        Err(error) => tracing::warn!(%error, "cannot carry out the requested cold start"),
+    }
+
     let initial_control_plane_addresses = identity.control_plane_addresses.clone();
     let agent = Agent::new(host_dir, identity, arguments.overrides, env.clone());
     let agent = if arguments.container { agent.in_container() } else { agent };

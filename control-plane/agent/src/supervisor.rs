@@ -7,7 +7,7 @@
 use super::{client::ControlPlaneClient, report};
 use anyhow::Context as _;
 use bulkhead_hosting::{
-    builds, cold_start,
+    builds,
     error::HostError,
     host_dir::{self, HostDir},
     limits::{DOWNLOAD_RETRY_PAUSE, RECONCILE_INTERVAL, REPORT_POLL_INTERVAL},
@@ -115,7 +115,6 @@ pub async fn run(host_dir: HostDir, config_file: PathBuf, env: Env) -> anyhow::R
 
     anyhow::ensure!(!control_plane_addresses.is_empty(), "no control plane address is configured");
     builds::install_running_program(&host_dir, builds::open_running_program()?)?;
-    crate::retire_old_builds(&host_dir).await;
     let supervisor = Supervisor {
         desired_state: Mutex::new(host_dir::read_json(&host_dir.file_path(DESIRED_STATE_FILE))?),
         process_manager: ProcessManager::with_inherited_output(host_dir.file_path("run")),
@@ -183,8 +182,7 @@ impl Supervisor {
         let Some(desired_state) = self.desired_state.lock().clone() else { return Ok(()) };
         let host_dir = &self.control_plane_client.host_dir;
         let now = self.env.clock.now();
-        let build =
-            cold_start::build_to_run(host_dir, desired_state.build.as_deref().unwrap_or(build::current_build()));
+        let build = desired_state.build.as_deref().unwrap_or(build::current_build());
         let dir = builds::dir(host_dir, build)?;
 
         if !dir.is_dir() {

@@ -1,8 +1,8 @@
 //! Upgrades a machine whose builds are older than the [floor](bulkhead_model::upgrade_floor).
 //!
 //! A process normally starts with the build that the last rollout recorded. No rollout can leave a build below the
-//! floor, so when a machine starts with nothing running, such builds are *retired*: their directories are renamed, and
-//! the running program takes their place.
+//! floor, so in a cold start such builds are *retired*: their directories are renamed, and the running program takes
+//! their place.
 
 use crate::{
     builds,
@@ -16,8 +16,8 @@ use std::path::PathBuf;
 
 /// What an operator does with a fleet that a rollout cannot upgrade.
 pub const INSTRUCTIONS: &str = "A rollout must start from release 0.1.0 or later, with a finished upgrade. If the last \
-    upgrade is on trial, run `bulkhead rollout finish`. To upgrade an older fleet, stop all of it, install this \
-    release, and start it again.";
+    upgrade is on trial, run `bulkhead rollout finish`. To upgrade an older fleet, stop all of it, as \
+    \"Upgrade by a cold start\" in the manual describes.";
 
 /// Returns whether a build may be below the floor, judging by its name. All such builds have the floor's version.
 pub fn may_be_below_floor(build: &str) -> bool {
@@ -62,6 +62,24 @@ pub async fn retire_old_builds(host_dir: &HostDir) -> Result<Vec<String>, HostEr
     Ok(retired_builds)
 }
 
+/// Like [`retire_old_builds`], but only if the operator has created the file `cold-start`, which is then deleted. A
+/// host cannot see whether the others have stopped, and a mere reboot must not begin an irreversible upgrade.
+///
+/// # Errors
+/// Fails like [`retire_old_builds`].
+pub async fn retire_old_builds_if_requested(host_dir: &HostDir) -> Result<Vec<String>, HostError> {
+    let request = host_dir.file_path("cold-start");
+    if !request.try_exists().map_err(io_error_at(&request))? {
+        return Ok(Vec::new());
+    }
+
+    let retired_builds = retire_old_builds(host_dir).await?;
+    if !retired_builds.is_empty() {
+        std::fs::remove_file(&request).map_err(io_error_at(&request))?;
+    }
+    Ok(retired_builds)
+}
+
 /// Returns the build to run where `build` is recorded: that of the running program if `build` was retired.
 pub fn build_to_run<'a>(host_dir: &HostDir, build: &'a str) -> &'a str {
     if may_be_below_floor(build) && retired_dir(host_dir, build).is_dir() { build::current_build() } else { build }
@@ -98,7 +116,10 @@ mod tests {
         // Spares the test a copy of its own program.
         install_script(&host_dir, build::current_build(), "");
 
-        assert_eq!(retire_old_builds(&host_dir).await.expect("all builds answer"), ["0.1.0+a", "0.1.0+b"]);
+        let start = async || retire_old_builds_if_requested(&host_dir).await.expect("all builds answer");
+        assert!(start().await.is_empty(), "a reboot retires nothing");
+        fs::write(host_dir.file_path("cold-start"), "").expect("writable");
+        assert_eq!(start().await, ["0.1.0+a", "0.1.0+b"]);
         assert_eq!(build_to_run(&host_dir, "0.1.0+b"), build::current_build());
         assert_eq!(build_to_run(&host_dir, "0.1.0+c"), "0.1.0+c");
 

@@ -15,7 +15,10 @@ use crate::{
     },
 };
 use async_trait::async_trait;
-use bulkhead_hosting::protocol::{ServerDesiredState, ServerReport, SupervisedServer, node_name, revoked_keys_digest};
+use bulkhead_hosting::{
+    cold_start,
+    protocol::{ServerDesiredState, ServerReport, SupervisedServer, node_name, revoked_keys_digest},
+};
 use bulkhead_model::NodeId;
 use bulkhead_service::env::Clock;
 use std::{net::IpAddr, path::PathBuf};
@@ -49,8 +52,17 @@ fn process_name(server: &SupervisedServer) -> String {
 fn desired_state(server: &SupervisedServer, rollout: &BuildRollout) -> ServerDesiredState {
     let name = process_name(server);
     let cell = if let SupervisedServer::Node { cell, .. } = server { Some(cell) } else { None };
+    let build = rollout.desired_build(&name, cell);
+
+    // This control plane is newer than the build on which the last rollout has settled, so the fleet was upgraded by a
+    // cold start, and no machine may have that build. Each supervisor then keeps the build that it has.
+    let is_settled = matches!(rollout.state, RolloutState::Finished | RolloutState::RolledBack { .. });
+    if is_settled && cold_start::may_be_below_floor(build) {
+        return ServerDesiredState::default();
+    }
+
     ServerDesiredState {
-        build: Some(rollout.desired_build(&name, cell).into()),
+        build: Some(build.into()),
         may_restart: rollout.is_restarting(&name),
         next_build: rollout.is_in_progress().then(|| rollout.build.clone()),
         trial_build: rollout.trial_build().map(str::to_owned),
@@ -203,6 +215,20 @@ mod tests {
         rollouts::{command::RolloutCommand, rules},
         testing::ControlPlaneFixture,
     };
+
+    #[test]
+    fn build_from_before_a_cold_start_is_not_assigned() {
+        let server = SupervisedServer::Node { cell: "c1".parse().expect("a valid name"), node: NodeId(1) };
+        let assigned_build = |build: &str, state| {
+            let sample = rules::tests::sample_rollout(Vec::new());
+            let rollout = BuildRollout { build: build.into(), previous_build: build.into(), state, ..sample };
+            desired_state(&server, &BuildRollout { initial_builds: Default::default(), ..rollout }).build
+        };
+
+        assert_eq!(assigned_build("0.1.0+a", RolloutState::Finished), None);
+        assert_eq!(assigned_build("0.1.0+a", RolloutState::AwaitingFinish), Some("0.1.0+a".into()));
+        assert_eq!(assigned_build("0.2.0+a", RolloutState::Finished), Some("0.2.0+a".into()));
+    }
 
     #[tokio::test]
     async fn rollout_includes_registered_worker_without_supervisor_report() {

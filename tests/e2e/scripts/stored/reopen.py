@@ -69,6 +69,7 @@ def open_hosts(hosts, description):
     # In a cold start, the agents' program takes the place of the build that the hosts run.
     for build in DIRECTORY.glob("*/builds/*"):
         stored.write_program_below_floor(build)
+        (build.parents[1] / "cold-start").touch()
 
     for name in ("a", "b"):
         hosts[name].start()
