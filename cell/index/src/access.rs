@@ -29,7 +29,6 @@ pub struct BucketAccess {
 pub enum ObjectOwnership {
     /// ACLs are disabled. Existing ACLs have no effect.
     #[default]
-    #[serde(rename = "Enforced")]
     BucketOwnerEnforced,
     /// ACLs are in effect.
     BucketOwnerPreferred,

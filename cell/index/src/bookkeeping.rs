@@ -46,7 +46,6 @@ pub struct CellState {
     pub metering_started_at: Timestamp,
     /// The number of accounts that the cell stores but does not serve, because they are fenced for a move or are
     /// copies.
-    #[serde(rename = "fenced_or_copy_account_count")]
     pub non_serving_account_count: u64,
     pub undo_logs: CellUndoState,
     /// Whether a change feed has ever had a permanent consumer, which never expires. If so, any account may have a

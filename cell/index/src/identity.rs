@@ -28,14 +28,11 @@ pub struct Identity {
     pub id: String,
     /// Begins and ends with `/`.
     pub path: String,
-    #[serde(rename = "created")]
     pub created_at: Timestamp,
     pub tags: Tags,
     /// The inline policies.
-    #[serde(rename = "policies")]
     pub inline_policies: Vec<InlinePolicy>,
     /// The names of the attached managed policies.
-    #[serde(rename = "attached")]
     pub attached_policies: Vec<String>,
     /// The names of a user's groups.
     pub groups: Vec<String>,

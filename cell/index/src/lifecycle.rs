@@ -22,7 +22,6 @@ pub struct Lifecycle {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum TransitionMinSize {
     #[default]
-    #[serde(rename = "All128K")]
     AllClasses128K,
     VariesByClass,
 }

@@ -35,7 +35,6 @@ pub struct ReplicationSummary {
 struct DeliveryPeriod {
     end: Timestamp,
     /// The earliest write time among the versions that were delivered in this period or a later one.
-    #[serde(rename = "oldest")]
     oldest_written_at: Timestamp,
 }
 

@@ -125,7 +125,6 @@ pub struct ReplicationRole {
     id: String,
     policies: Vec<String>,
     /// The bucket that is replicated.
-    #[serde(rename = "source")]
     pub source_bucket: String,
 }
 

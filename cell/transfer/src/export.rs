@@ -46,7 +46,6 @@ use std::collections::BTreeMap;
 pub struct TransferPage {
     pub page: ImportPage,
     /// Maps each origin to the blob's id in the source cell's chunk store.
-    #[serde(rename = "sources")]
     pub source_ids_by_origin: BTreeMap<BlobId, BlobId>,
 }
 

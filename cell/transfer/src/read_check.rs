@@ -52,7 +52,6 @@ struct ReadCheckPosition {
     after: Option<RowKey>,
     /// Set if the next row was partly read. Holds the id of the row's first blob, which is compared to detect a change
     /// to the row, and the number of the row's chunks that were read.
-    #[serde(rename = "begun")]
     partial_row: Option<(BlobId, u64)>,
 }
 

@@ -38,7 +38,6 @@ use std::collections::BTreeSet;
 #[derive(Debug, Clone, Serialize, Deserialize)]
 struct ReplicatedVersion {
     role: ReplicationRole,
-    #[serde(rename = "to")]
     destination: ReplicationDestination,
     key: String,
     version: VersionId,
@@ -52,14 +51,10 @@ struct ReplicatedVersion {
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(super) struct OutgoingObject {
     /// The encoded object record. Each blob is identified by its origin, the id under which it was encrypted.
-    #[serde(rename = "record")]
     pub encoded_record: Bytes,
-    #[serde(rename = "sources")]
     pub source_blob_ids: Vec<BlobId>,
-    #[serde(rename = "body")]
     pub inline_body: Option<Bytes>,
     /// The secret that decrypts the object's data, itself encrypted for transit.
-    #[serde(rename = "secret")]
     pub wrapped_secret: Option<Vec<u8>>,
 }
 

@@ -12,9 +12,7 @@ const _: () = assert!(DNS_CHALLENGE_ID.len() > ACME_ID_BYTES_MAX);
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AcmeRecord {
-    #[serde(rename = "sealed")]
     pub encrypted_state: String,
-    #[serde(rename = "written")]
     pub written_at: Timestamp,
 }
 

@@ -14,7 +14,6 @@ use serde::{Deserialize, Serialize};
 pub struct Invitation {
     pub az: Az,
     pub roles: HostRoles,
-    #[serde(rename = "expires")]
     pub expires_at: Timestamp,
     /// The token digest of the host that has used the invitation.
     pub used_by: Option<String>,

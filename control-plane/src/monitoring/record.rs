@@ -18,14 +18,11 @@ use std::collections::BTreeMap;
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ProbeHistory {
     /// The time at which results were last recorded.
-    #[serde(rename = "at")]
     pub recorded_at: Timestamp,
     /// The numbers of total, failed and slow probe requests on each day, keyed by days since 1970.
-    #[serde(rename = "days")]
     pub counts_by_day: BTreeMap<u64, ProbeCounts>,
     pub breaches: Vec<SloBreach>,
     /// The time since which every round has had a failure.
-    #[serde(rename = "failing")]
     pub failing_since: Option<Timestamp>,
 }
 

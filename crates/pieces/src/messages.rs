@@ -30,14 +30,12 @@ pub struct Piece {
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PieceList {
     /// The account's [`FingerprintKey`](crate::FingerprintKey).
-    #[serde(rename = "key")]
     pub fingerprint_key: [u8; 32],
     pub etag: String,
     /// The pieces in order. Zeros and bytes that are not deduplicated are omitted.
     #[serde(deserialize_with = "deserialize_at_most::<PIECES_PER_PAGE_MAX, _, _>")]
     pub pieces: Vec<Piece>,
     /// The offset of the next page.
-    #[serde(rename = "next")]
     pub next_offset: Option<u64>,
 }
 
@@ -45,7 +43,6 @@ pub struct PieceList {
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PieceFilter {
     /// The account's [`FingerprintKey`](crate::FingerprintKey).
-    #[serde(rename = "key")]
     pub fingerprint_key: [u8; 32],
     pub filter: BloomFilter,
 }
@@ -89,23 +86,18 @@ pub struct FetchedObject {
 /// all objects are copied, or none. The response is [`CopyOutcome`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CopyObjects {
-    #[serde(rename = "from")]
     pub source_prefix: String,
-    #[serde(rename = "to")]
     pub target_prefix: String,
     #[serde(deserialize_with = "deserialize_at_most::<BATCH_ITEMS_MAX, _, _>")]
     pub names: Vec<String>,
     /// The [`etags_digest`] that the sources must have.
-    #[serde(rename = "digest")]
     pub expected_etags_digest: [u8; 32],
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum CopyOutcome {
-    #[serde(rename = "All")]
     AllCopied,
     /// No object was copied. Lists the ETag of each source that can be copied, and the error of each one that cannot.
-    #[serde(rename = "Nothing")]
     NoneCopied(BatchOutcomes<String>),
 }
 

@@ -28,12 +28,10 @@ const NODE_FILE: &str = "NODE";
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct NodeIdentity {
     pub node: u64,
-    #[serde(rename = "life")]
     pub incarnation: u64,
     /// The newest format that the node can read; see [`crate::format_version`].
     pub newest_format: u8,
     /// The machine's wall clock.
-    #[serde(rename = "clock")]
     pub wall_clock_time: Timestamp,
 }
 

@@ -45,7 +45,6 @@ const MEMBERS_FILE: &str = "MEMBERS";
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 pub(crate) struct StateHealth {
     pub is_damaged: bool,
-    #[serde(rename = "applied")]
     pub applied_position: u64,
 }
 

@@ -15,10 +15,8 @@ use std::collections::{BTreeMap, BTreeSet};
 pub enum Slot {
     /// A slot of a group that was formed without stored slots. All members vote, and a cell places its chunks on a hash
     /// ring.
-    #[serde(rename = "Ring")]
     HashRing(u64),
     /// A slot of a group that was formed with stored slots. A cell spreads its chunks evenly over such slots.
-    #[serde(rename = "Even")]
     EvenSpread(u64),
 }
 

@@ -42,7 +42,6 @@ pub(crate) struct LatencyReport {
     node: u64,
     sync_us: u64,
     /// The id of each peer, and how long it takes to respond.
-    #[serde(rename = "seen")]
     peer_latencies_us: Vec<(u64, u64)>,
 }
 

@@ -49,7 +49,6 @@ pub(crate) type ExchangePayloads = Vec<(String, Vec<u8>)>;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct ReportResponse {
     identity: NodeIdentity,
-    #[serde(rename = "parts")]
     payloads: ExchangePayloads,
 }
 

@@ -39,16 +39,13 @@ pub struct BackupPage {
     pub exported: ExportedPage,
     /// The checksums of the account's index rows after this page. Present only if this is the last page and the cell
     /// has finished computing them.
-    #[serde(rename = "proof")]
     pub digests: Option<AccountDigests>,
     /// The bodies of inline objects, each with the blob id under which it was encrypted.
-    #[serde(rename = "bodies")]
     pub inline_bodies: Vec<(u128, Bytes)>,
     /// All blobs that the page references.
     pub blobs: Vec<Blob>,
     pub catalogue: Catalogue,
     /// The blobs that other pages may also reference.
-    #[serde(rename = "shared")]
     pub shared_blobs: BTreeSet<u128>,
     /// Present in a signed chain, if the page has rows.
     pub signatures: Option<PageSignatures>,
@@ -122,16 +119,12 @@ pub struct RestoreObject {
     pub bucket: String,
     pub key: String,
     pub object: CatalogueObject,
-    #[serde(rename = "body")]
     pub inline_body: Option<Bytes>,
     /// The time at which the restore started. A key that was written or deleted since then is not changed.
-    #[serde(rename = "began")]
     pub started_at: Timestamp,
     /// The `next` value of the previous [`RestoreObjectOutcome::Intact`] response, or 0. Only cells interpret it.
-    #[serde(rename = "verified")]
     pub verify_cursor: u64,
     /// Decrypts [`CatalogueObject::encryption_key`] if the account key has been lost.
-    #[serde(rename = "secrets")]
     pub sealed_backup_key: Option<SealedBackupKey>,
     /// Present if the object is from a signed chain.
     pub signature: Option<u128>,
@@ -141,7 +134,6 @@ pub struct RestoreObject {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ObjectLockCall {
     /// Fails unless the cell can restore locks into this bucket.
-    #[serde(rename = "Check")]
     CheckSupported { bucket: String },
     /// Returns [`RestoreObjectOutcome`]. An existing object counts as intact only if its locks are at least as strict
     /// as those in the backup.

@@ -44,25 +44,18 @@ pub enum Call {
     /// Returns [`AccountStatus`].
     Status,
     /// Only release 0.1.0 sends this. Use `ChangePresenceWithProof`.
-    #[serde(rename = "Order")]
     ChangePresence(PresenceCommand, PresenceCommandParams),
     /// Starts retaining the account's change feed for a consumer, unless it is already retained.
-    #[serde(rename = "Follow")]
     AddFeedConsumer {
-        #[serde(rename = "follower")]
         feed_consumer: String,
     },
-    #[serde(rename = "Unfollow")]
     RemoveFeedConsumer {
-        #[serde(rename = "follower")]
         feed_consumer: String,
     },
     /// Continues computing the digests of the account's buckets. Returns whether all digests are complete.
-    #[serde(rename = "Sum")]
     AdvanceDigests,
     /// Only release 0.1.0 sends this. Use `ExportPages`.
     Export {
-        #[serde(rename = "follower")]
         feed_consumer: String,
         position: Bytes,
     },
@@ -76,25 +69,19 @@ pub enum Call {
     /// Stores a chunk for a pending import. `blob_index` is a position in the list of blobs in the
     /// [`ImportReceipt::NeedsChunks`] that this node returned.
     WriteChunk {
-        #[serde(rename = "import")]
         import_id: u64,
-        #[serde(rename = "blob")]
         blob_index: u32,
         index: u32,
         chunk: Chunk,
     },
     /// Imports the page whose chunks were written to this node. Returns [`AccountStatus`].
-    #[serde(rename = "Commit")]
     CommitImport {
-        #[serde(rename = "import")]
         import_id: u64,
     },
     /// Returns a sample page that contains only the account's record and keys. The target of a move exports it and the
     /// source checks it with `VerifySample`, to confirm that the account could be moved back.
-    #[serde(rename = "Sample")]
     ExportSample,
     /// Decrypts a page from `ExportSample` and compares it with the account, without storing anything.
-    #[serde(rename = "Try")]
     VerifySample {
         page: Bytes,
     },
@@ -103,49 +90,38 @@ pub enum Call {
         epoch: Epoch,
     },
     /// Returns [`AccountDigests`].
-    #[serde(rename = "Prove")]
     GetDigests,
     RetiredCheckReadable(Retired),
     /// Like `AddFeedConsumer`, but the consumer never expires. Adding a backup's consumer (see
     /// [`crate::backup::feed_consumer_name`]) removes the consumers of earlier backups.
-    #[serde(rename = "Pin")]
     AddPermanentFeedConsumer {
-        #[serde(rename = "follower")]
         feed_consumer: String,
     },
     /// Only release 0.1.0 sends this. Use `DeleteCopyWithProof`.
-    #[serde(rename = "Forget")]
     DeleteCopy {
         step: u64,
     },
     /// Returns the next page for a copy at this position, and the digests if the page is the last:
     /// `(ExportedPage, Option<AccountDigests>)`.
-    #[serde(rename = "ExportProven")]
     ExportWithDigests {
-        #[serde(rename = "follower")]
         feed_consumer: String,
         position: Bytes,
     },
     /// Returns [`CopyLag`].
-    #[serde(rename = "Lag")]
     GetLag {
         position: Bytes,
     },
     /// Tests that the cell accepts writes: stores a chunk that nothing references, and reads it back. Returns
     /// [`Chunk`].
-    #[serde(rename = "Canary")]
     WriteAndReadCanary(Chunk),
     /// Returns [`AccountInventory`].
-    #[serde(rename = "Holdings")]
     GetInventory,
     /// Deletes buckets and access keys from a copy. Returns [`AccountStatus`].
-    #[serde(rename = "Drop")]
     DeleteFromCopy {
         buckets: Vec<String>,
         keys: Vec<AccessKeyId>,
     },
     /// Returns [`UnsentChanges`]: the changes that a copy at this position is missing.
-    #[serde(rename = "Unsent")]
     ListUnsentChanges {
         position: Bytes,
     },
@@ -154,25 +130,20 @@ pub enum Call {
     RetiredRestoreObject(Retired),
     /// Stores the region that appears in the ARNs of the account's KMS keys, so that a move does not change the ARNs.
     /// `AddPermanentFeedConsumer` also does this.
-    #[serde(rename = "KeepRegion")]
     RecordKeyRegion,
     /// Returns the account's non-empty [`crate::replication::ReplicationQueue`]s. If the call is made for
     /// [`AccountId::PROBE`], returns the queues of all accounts.
-    #[serde(rename = "Queues")]
     ListReplicationQueues,
     /// Returns the next versions in a replication queue, each as a [`crate::replication::QueuedVersion`].
-    #[serde(rename = "Queued")]
     ReadQueue {
         queue: crate::replication::ReplicationQueue,
         after: Bytes,
     },
     /// Stores a replicated version in its destination bucket. Returns [`ImportReceipt`].
-    #[serde(rename = "Deliver")]
     StoreReplica {
         replica: Bytes,
     },
     /// Records the replication outcomes of versions.
-    #[serde(rename = "Settle")]
     RecordReplicationOutcomes {
         bucket: u64,
         versions: Vec<crate::replication::VersionReplicationOutcome>,
@@ -185,37 +156,29 @@ pub enum Call {
     /// Like [`PresenceCommand::Activate`], for a copy that may be missing changes. See
     /// [`crate::CellClient::activate_outdated_copy`]. Returns [`AccountStatus`].
     ActivateOutdated {
-        #[serde(rename = "began")]
         start_epoch: Epoch,
         epoch: Epoch,
-        #[serde(rename = "terms")]
         params: PresenceCommandParams,
     },
     /// Returns [`crate::backup::RestoreObjectOutcome`].
     RestoreObject(Box<crate::backup::RestoreObject>),
     /// Changes the account's [`AccountPresence`], its state in this cell. The proof matters only if the change deletes
     /// a copy. Returns [`AccountStatus`].
-    #[serde(rename = "ProvenOrder")]
     ChangePresenceWithProof {
-        #[serde(rename = "order")]
         presence_command: PresenceCommand,
-        #[serde(rename = "terms")]
         params: PresenceCommandParams,
         proof: DiscardProof,
     },
     /// Deletes the copy if it is at this import step. A new copy may start at the same epoch. Returns
     /// [`AccountStatus`].
-    #[serde(rename = "ProvenForget")]
     DeleteCopyWithProof {
         step: u64,
         proof: DiscardProof,
     },
     /// Returns true if the cell's copy is incomplete, was restored from a backup or does not exist. It can be deleted
     /// with [`DiscardProof::IncompleteOrRestored`].
-    #[serde(rename = "IsProvisional")]
     IsCopyIncompleteOrRestored,
     /// Stores, lists, merges or reads versions that were not sent to the standby before a failover.
-    #[serde(rename = "Rescue")]
     UnsentWrite(crate::unsent_writes::UnsentWriteCall),
     /// Like `ReadChunk`, for a [flattened](Blob::FIRST_FLATTENED_ID) blob of a version that S3 replication delivers.
     /// Returns [`Chunk`].
@@ -230,36 +193,28 @@ pub enum Call {
     },
     /// Exports the next page of a backup. Returns [`crate::backup::BackupPage`]. The change feed retains the entries
     /// after `committed_position`. The key is sealed (encrypted for the cell), so that the caller cannot read it.
-    #[serde(rename = "BackSealed")]
     ExportBackupSealed {
-        #[serde(rename = "follower")]
         feed_consumer: String,
         position: Bytes,
-        #[serde(rename = "stored")]
         committed_position: Bytes,
         key: crate::ticket::SealedBackupKey,
     },
     /// Imports a page of an unsigned backup into the copy as import step `step`. Rows that reference one of
     /// `lost_blobs` are skipped. Returns [`ImportReceipt`].
     RestoreSealed {
-        #[serde(rename = "began")]
         start_epoch: Epoch,
         step: u64,
         page: Bytes,
         bodies: Vec<(u128, Bytes)>,
-        #[serde(rename = "lost")]
         lost_blobs: Vec<u128>,
         key: crate::ticket::SealedBackupKey,
     },
     ExportPages(crate::page_batch::ExportPages),
-    #[serde(rename = "Stage")]
     StageBlobs(crate::page_batch::StagePages),
     ImportPages(crate::page_batch::ImportPages),
     /// If the cell has this copy, starts a new [import session](crate::import_session), which is a new range of import
     /// steps, so that imports from earlier jobs are rejected. Returns [`AccountStatus`].
-    #[serde(rename = "BeginSeries")]
     BeginImportSession {
-        #[serde(rename = "began")]
         start_epoch: Epoch,
     },
     /// Returns the next page of the cell's [`crate::replication::ReplicationSources`], which is empty at the end.
@@ -273,10 +228,8 @@ pub enum Call {
     /// complete at this import step. Returns the standby's [`AccountStatus`].
     ChangeSource {
         step: u64,
-        #[serde(rename = "terms")]
         params: PresenceCommandParams,
     },
-    #[serde(rename = "Locks")]
     ObjectLock(crate::backup::ObjectLockCall),
     /// Like `RestoreSealed`, for a page of a signed chain. The key is in the job's [terms](crate::terms).
     RestoreSigned {
@@ -299,7 +252,6 @@ pub struct CopyLag {
     /// The number of change feed entries that the copy is missing.
     pub changes: u64,
     /// The time of the oldest missing entry.
-    #[serde(rename = "oldest")]
     pub oldest_change_at: Option<Timestamp>,
 }
 
@@ -322,15 +274,12 @@ pub struct UnsentChanges {
 pub struct PresenceCommandParams {
     /// For `Prepare`: the name under which the source cell will consume the target's change feed, to keep its copy up
     /// to date after the move.
-    #[serde(rename = "follower")]
     pub feed_consumer: String,
     /// For `Activate`: the account's claims of bucket names up to this id are invalid, because the source may have
     /// released them.
-    #[serde(rename = "claims")]
     pub last_claim_id: ClaimId,
     /// For `KeepAsCopy`: the first entry that the target wrote to its change feed after it started serving the account.
     /// The kept copy needs the entries from there on.
-    #[serde(rename = "served_from")]
     pub first_feed_entry_as_owner: u64,
 }
 
@@ -339,17 +288,14 @@ pub struct PresenceCommandParams {
 pub struct AccountStatus {
     pub presence: AccountPresence,
     /// The copy's import step, which increases with each imported page.
-    #[serde(rename = "step")]
     pub import_step: u64,
     /// How far the copy has imported the source's rows and change feed. Opaque outside cells.
     pub position: Bytes,
     /// The next entry of the source's change feed that the copy needs. `None` before the copy's first page.
-    #[serde(rename = "read_to")]
     pub next_feed_entry: Option<u64>,
     /// The number that the next entry of the account's change feed in this cell will get, or 0 if there is no feed.
     pub feed_end: u64,
     /// The first entry of this cell's change feed that was written after this cell started serving the account.
-    #[serde(rename = "served_from")]
     pub first_feed_entry_as_owner: u64,
     pub objects: u64,
     pub bytes: u64,
@@ -373,12 +319,7 @@ pub enum ImportReceipt {
     /// The page or object was stored, or another page was already imported for this step.
     Imported(AccountStatus),
     /// The node waits for the chunks of these blobs, and then for [`Call::CommitImport`].
-    #[serde(rename = "Needs")]
-    NeedsChunks {
-        #[serde(rename = "import")]
-        import_id: u64,
-        blobs: Vec<Blob>,
-    },
+    NeedsChunks { import_id: u64, blobs: Vec<Blob> },
 }
 
 /// A blob of the source, with its length and chunk size as stored, that is, after encryption.

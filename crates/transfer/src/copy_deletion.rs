@@ -22,7 +22,6 @@ pub const RESTORE_FEED_CONSUMER: &str = "restore";
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum DiscardProof {
     /// The copy never became complete, or was made from a backup. The cell checks this itself.
-    #[serde(rename = "Provisional")]
     IncompleteOrRestored,
     /// The account was deleted permanently at this epoch. Does not allow deleting a copy that was started later.
     Tombstone { epoch: Epoch },
@@ -30,7 +29,6 @@ pub enum DiscardProof {
     /// was started later.
     Verified { cell: CellId, epoch: Epoch },
     /// An administrator has explicitly allowed the copy to be deleted.
-    #[serde(rename = "Released")]
     ReleasedByAdmin,
 }
 

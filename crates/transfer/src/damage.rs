@@ -51,43 +51,32 @@ pub enum DamageCall {
     /// Returns the chunk, or `None` if the cell certainly has no intact copy.
     Read(PortableChunkName),
     /// Returns, for each name, the id of its blob in this page (batch of metadata) of a backup, or `None`.
-    #[serde(rename = "FindInPage")]
     FindBlobsInPage { page: Bytes, names: Vec<PortableChunkName> },
     /// Stores a lost chunk again under its old id.
     Write { id: (u128, u32), name: PortableChunkName, chunk: Chunk },
     /// Reports to one node the result of searching other cells and backups for lost chunks. The node keeps the result
     /// in memory.
-    #[serde(rename = "Searched")]
     ReportRepairResults { repaired: Vec<(u128, u32)>, unrecoverable: Vec<(u128, u32)> },
     /// For each name, returns the id under which the chunk can be looked up among the inline bodies that a backup
     /// stores with this page.
-    #[serde(rename = "FindBodies")]
     FindInlineBodies { page: Bytes, names: Vec<PortableChunkName> },
     /// Returns whether [`Self::Read`] would return the chunk.
-    #[serde(rename = "Has")]
     HasChunk(PortableChunkName),
     /// Reads the data of the next batch of objects and parts, to check that it is readable. Returns
     /// [`ReadCheckResult`].
-    #[serde(rename = "Inspect")]
     CheckReadable { from: Option<Bytes> },
     /// Decrypts the next batch of data in this cell's copy of the account, and verifies its checksums. Returns the next
     /// position (`None` at the end) and the number of bytes read.
     Verify { from: Option<Bytes> },
     /// A blob's ancestors are the earlier blobs from which it was rewritten, and which a backup may still have. For
     /// each ancestor of the lost chunk's blob, returns the names of the chunks that contain the lost bytes.
-    #[serde(rename = "Ancestors")]
     ListAncestorChunks { id: (u128, u32) },
     /// Extracts the bytes of the lost chunk `id` from a chunk of an ancestor. Returns them encrypted with the cell's
     /// key.
-    #[serde(rename = "Extract")]
     ExtractFromAncestor { id: (u128, u32), name: PortableChunkName, chunk: Chunk },
     /// Rebuilds and stores a lost chunk from the results of [`Self::ExtractFromAncestor`] for all chunks of one
     /// ancestor.
-    Reassemble {
-        id: (u128, u32),
-        #[serde(rename = "extracts")]
-        extracted_parts: Vec<Chunk>,
-    },
+    Reassemble { id: (u128, u32), extracted_parts: Vec<Chunk> },
     /// Like [`Self::Write`], for a chunk from a signed backup chain. The page proves that the chunk has this name.
     WriteFromSignedPage { id: (u128, u32), name: PortableChunkName, chunk: Chunk, page: SignedPage },
 }
@@ -99,7 +88,6 @@ pub struct ReadCheckResult {
     pub next: Option<Bytes>,
     pub bytes: u64,
     /// The unrecoverable chunks, each with its id and name as in [`LostChunk`].
-    #[serde(rename = "skipped")]
     pub unrecoverable_chunks: Vec<((u128, u32), Option<PortableChunkName>)>,
 }
 

@@ -10,16 +10,13 @@ use serde::{Deserialize, Serialize};
 /// Returns the [`PageBatch`] after `position`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ExportPages {
-    #[serde(rename = "follower")]
     pub feed_consumer: String,
     pub position: Bytes,
     /// The position up to which the target cell has committed its imports. The source retains its change feed from this
     /// position onwards.
-    #[serde(rename = "stored")]
     pub committed_position: Bytes,
     pub pages_max: u32,
     /// No further page is added to the batch once its blobs reach this size.
-    #[serde(rename = "blob_bytes")]
     pub blob_bytes_max: u64,
 }
 
@@ -42,18 +39,15 @@ pub struct PageBatch {
 /// `start_epoch` identifies the copy.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StagePages {
-    #[serde(rename = "began")]
     pub start_epoch: Epoch,
     pub pages: Vec<Bytes>,
     /// The blobs that are staged for earlier pages.
-    #[serde(rename = "ahead")]
     pub already_staged: Vec<Blob>,
 }
 
 /// Blobs whose chunks one node accepts through [`crate::call::Call::WriteChunk`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StagedBlobs {
-    #[serde(rename = "import")]
     pub import_id: u64,
     pub blobs: Vec<Blob>,
 }
@@ -62,15 +56,12 @@ pub struct StagedBlobs {
 /// imported pages) and `position`. Returns [`ImportedPages`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ImportPages {
-    #[serde(rename = "began")]
     pub start_epoch: Epoch,
-    #[serde(rename = "step")]
     pub expected_import_step: u64,
     pub position: Bytes,
     pub pages: Vec<Bytes>,
     /// The [`StagedBlobs::import_id`] under which chunks were sent in advance. The node requests any blob that was not
     /// staged.
-    #[serde(rename = "staged")]
     pub staged_import_id: Option<u64>,
 }
 

@@ -43,30 +43,17 @@ pub enum AccountPresence {
 pub enum PresenceCommand {
     /// The target starts a copy. It reuses the copy that was started at `kept_copy_epoch` if that exists, and otherwise
     /// starts empty.
-    Prepare {
-        #[serde(rename = "began")]
-        start_epoch: Epoch,
-        #[serde(rename = "keeps")]
-        kept_copy_epoch: Option<Epoch>,
-    },
+    Prepare { start_epoch: Epoch, kept_copy_epoch: Option<Epoch> },
     /// The source stops serving the account at this epoch.
     Fence { epoch: Epoch },
     /// The source serves again, at this new epoch.
     Resume { epoch: Epoch },
     /// The target starts to serve the account from its copy, at this new epoch.
-    Activate {
-        #[serde(rename = "began")]
-        start_epoch: Epoch,
-        epoch: Epoch,
-    },
+    Activate { start_epoch: Epoch, epoch: Epoch },
     /// The source, which is fenced at this epoch, no longer owns the account. Its data becomes a copy.
-    #[serde(rename = "Keep")]
     KeepAsCopy { epoch: Epoch },
     /// Deletes the copy that was started at `start_epoch` or earlier.
-    Discard {
-        #[serde(rename = "began")]
-        start_epoch: Epoch,
-    },
+    Discard { start_epoch: Epoch },
 }
 
 impl AccountPresence {

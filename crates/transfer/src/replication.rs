@@ -40,9 +40,7 @@ pub async fn list_sources(cell: &CellClient) -> Result<ReplicationSources, Trans
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct ReplicationQueue {
     pub account: AccountId,
-    #[serde(rename = "bucket")]
     pub bucket_id: u64,
-    #[serde(rename = "has_failed")]
     pub is_failed_queue: bool,
 }
 
@@ -50,10 +48,8 @@ pub struct ReplicationQueue {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct QueuedVersion {
     /// The version's position in the queue.
-    #[serde(rename = "place")]
     pub position: Bytes,
     /// Changes whenever the version's tags or locks change.
-    #[serde(rename = "revision")]
     pub attributes_hash: u64,
     /// Each destination bucket with the replica to deliver to it, or the reason why the version cannot be read.
     pub replicas: Result<Vec<(String, Bytes)>, TransferFailure>,
@@ -61,9 +57,7 @@ pub struct QueuedVersion {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VersionReplicationOutcome {
-    #[serde(rename = "place")]
     pub position: Bytes,
-    #[serde(rename = "revision")]
     pub attributes_hash: u64,
     pub outcome: ReplicationOutcome,
 }

@@ -50,42 +50,32 @@ impl PublicKey {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum TicketGrant {
     Export {
-        #[serde(rename = "follower")]
         feed_consumer: String,
     },
     Import {
-        #[serde(rename = "began")]
         start_epoch: Epoch,
     },
     SendReplicas {
-        #[serde(rename = "job")]
         job_number: u64,
     },
     ReceiveReplicas,
     Backup {
-        #[serde(rename = "follower")]
         feed_consumer: String,
     },
     Restore {
-        #[serde(rename = "began")]
         start_epoch: Epoch,
     },
     RestoreObjects {
         bucket: String,
     },
-    #[serde(rename = "SendUnsent")]
     SendUnsentWrites,
-    #[serde(rename = "ReceiveUnsent")]
     ReceiveUnsentWrites,
-    #[serde(rename = "ReadDamaged")]
     ReadChunksForRepair,
-    #[serde(rename = "RepairDamaged")]
     RepairLostChunks,
     RestoreLockedObjects {
         bucket: String,
     },
     /// Like [`Self::SendUnsentWrites`], but from the index of one node that a recovery has expelled.
-    #[serde(rename = "SendExpelled")]
     SendFromExpelledNode {
         node: NodeId,
     },
@@ -235,9 +225,7 @@ pub struct TicketClaims {
     pub grant: TicketGrant,
     /// The public key of the other cell in the transfer. Exported secrets are encrypted for that cell, and imported
     /// secrets come from it.
-    #[serde(rename = "peer")]
     pub peer_key: Option<PublicKey>,
-    #[serde(rename = "expires")]
     pub expires_at: Timestamp,
     /// If set, this cell sends the chunks of the transfer, and their checksums are MACs that only it and the other cell
     /// can compute.

@@ -24,14 +24,9 @@ pub enum UndoCall {
     Export { position: Bytes },
     /// Imports a page, and returns [`crate::call::ImportReceipt`]. A page that does not start where the copy's log ends
     /// is ignored.
-    Import {
-        #[serde(rename = "began")]
-        start_epoch: Epoch,
-        page: Bytes,
-    },
+    Import { start_epoch: Epoch, page: Bytes },
     /// Tells the fenced source that the target now serves the account, and has copied the undo log up to this position.
     /// The source then keeps its records in case the account moves back.
-    #[serde(rename = "Keep")]
     KeepForMoveBack { position: Bytes },
     /// Returns whether a copy at this position has all records of the fenced source.
     IsComplete { position: Bytes },

@@ -25,29 +25,19 @@ pub struct ExpelledIndexSummary {
     pub accounts: Vec<AccountId>,
     /// The accounts of which the cell held a copy, such as a standby.
     pub copies: Vec<AccountId>,
-    #[serde(rename = "last_change")]
     pub last_changed_at: Timestamp,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum UnsentWriteCall {
     /// Sent to the deposed cell, which lost the account in the failover. Returns [`CandidatePage`].
-    #[serde(rename = "Candidates")]
-    ListCandidates {
-        from: SearchCursor,
-        #[serde(rename = "failed_over")]
-        failed_over_at: Option<Timestamp>,
-    },
+    ListCandidates { from: SearchCursor, failed_over_at: Option<Timestamp> },
     /// Sent to the serving cell. Returns the [`UnsentCandidate`]s that it does not have, or has with weaker Object Lock
     /// settings.
-    #[serde(rename = "Lacking")]
     FilterMissing(Vec<UnsentCandidate>),
     /// Sent to the deposed cell. Returns the input to [`UnsentWriteCall::Store`] for the candidate with this
     /// descriptor.
-    Read {
-        #[serde(rename = "summary")]
-        descriptor: Bytes,
-    },
+    Read { descriptor: Bytes },
     /// Sent to the serving cell. Stores the version or message, and returns [`call::ImportReceipt`].
     Store { version: Bytes },
     /// Returns the next kept versions as `(Vec<KeptUnsentVersion>, has_more)`, in the order of their ids.
@@ -58,13 +48,7 @@ pub enum UnsentWriteCall {
     Download { id: String, offset: u64, allow_sse_s3: bool },
     /// Sent to the deposed cell. Returns a [`call::Chunk`] of a [flattened](Blob::FIRST_FLATTENED_ID) blob of the
     /// version that [`UnsentWriteCall::Read`] returned.
-    ReadFlattened {
-        #[serde(rename = "summary")]
-        descriptor: Bytes,
-        version: Bytes,
-        blob: u128,
-        index: u32,
-    },
+    ReadFlattened { descriptor: Bytes, version: Bytes, blob: u128, index: u32 },
 }
 
 impl From<UnsentWriteCall> for call::Call {
@@ -77,7 +61,6 @@ impl From<UnsentWriteCall> for call::Call {
 pub struct MergeResult {
     /// Whether the version's public grants were removed, because its bucket had blocked public access before the
     /// version was written.
-    #[serde(rename = "has_lost_grants")]
     pub public_grants_removed: bool,
 }
 
@@ -109,7 +92,6 @@ impl SearchCursor {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CandidatePage {
-    #[serde(rename = "found")]
     pub candidates: Vec<UnsentCandidate>,
     /// `None` at the end.
     pub next: Option<SearchCursor>,
@@ -122,7 +104,6 @@ pub struct UnsentCandidate {
     pub name: String,
     pub is_locked: bool,
     /// Identifies the candidate to the cells. It is opaque to other processes.
-    #[serde(rename = "summary")]
     pub descriptor: Bytes,
 }
 

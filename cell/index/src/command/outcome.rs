@@ -192,7 +192,6 @@ pub enum Rejection {
     InvalidImport,
     /// The caller must encrypt the data or wrap the key again, using a new view.
     #[error("the key of the account, the root key or the bucket's default key has changed meanwhile")]
-    #[serde(rename = "KeysChanged")]
     EncryptionKeysChanged,
     /// A step of an account move or an import is not valid in the account's current state in this cell. The variant
     /// contains that state.

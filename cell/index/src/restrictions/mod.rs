@@ -151,7 +151,6 @@ pub enum ConfigItemKind {
     KeyAlias,
     /// A change of the KMS key or object lock of a bucket or some of its objects may have been lost. This kind has no
     /// row, and is only reported to the operator.
-    #[serde(rename = "LostObjectProtection")]
     LostKeyOrLockChange,
     Logging,
     /// An access key or principal kept its access for a while after that access was revoked or restricted. This kind is

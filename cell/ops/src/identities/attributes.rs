@@ -21,10 +21,8 @@ const SOURCE_IDENTITY_CLAIM: &str = "https://aws.amazon.com/source_identity";
 pub struct CallerAttributes {
     /// The current tags of the user or role.
     pub tags: Tags,
-    #[serde(rename = "session")]
     pub session_attributes: SessionAttributes,
     /// When the credentials were issued, if they are temporary.
-    #[serde(rename = "issued")]
     pub issued_at: Option<Timestamp>,
     #[serde(skip)]
     pub unknown_attributes: UnknownAttributes,
@@ -88,7 +86,6 @@ impl ConditionValueSource for CallerAttributes {
 pub struct SessionAttributes {
     pub tags: Tags,
     /// The keys of the transitive tags. If this session assumes another role, the new session inherits those tags.
-    #[serde(rename = "transitive")]
     pub transitive_keys: Vec<String>,
     pub source_identity: Option<String>,
 }

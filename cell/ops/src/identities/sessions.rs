@@ -52,9 +52,7 @@ const NO_PERMISSIONS_POLICY: &str =
 pub struct Session {
     pub account: AccountId,
     /// The temporary access key id that is issued together with the token.
-    #[serde(rename = "key")]
     pub access_key_id: AccessKeyId,
-    #[serde(rename = "expires")]
     pub expires_at: Timestamp,
     pub holder: SessionHolder,
     /// The session policy. The session may perform only actions that this policy also allows.
@@ -107,11 +105,13 @@ pub enum SessionHolder {
     Role {
         name: String,
         id: String,
-        #[serde(rename = "session")]
         session_name: String,
     },
     /// The owner of this access key, acting under another name.
-    Federated { key: AccessKeyId, name: String },
+    Federated {
+        key: AccessKeyId,
+        name: String,
+    },
 }
 
 /// New temporary credentials.

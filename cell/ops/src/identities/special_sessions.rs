@@ -22,10 +22,8 @@ pub enum SessionPurpose {
     #[default]
     General,
     /// The session has the same permissions as the access key that created it, including for calls to IAM.
-    #[serde(rename = "SignIn")]
     ConsoleSignIn,
     /// The session can only read this object.
-    #[serde(rename = "Share")]
     ShareLink(SharedObject),
 }
 

@@ -24,7 +24,6 @@ pub struct MessageContent {
     pub body: String,
     pub attributes: BTreeMap<String, MessageAttribute>,
     /// The system attributes, by their names in SQS or SNS, such as `SenderId`, `AWSTraceHeader` and `Subject`.
-    #[serde(rename = "system")]
     pub system_attributes: BTreeMap<String, String>,
 }
 

@@ -31,7 +31,6 @@ use serde::{Deserialize, Serialize};
 pub struct UndoTransferPage {
     pub page: UndoLogPage,
     /// The number of days for which the source cell keeps the account's undo records.
-    #[serde(rename = "days")]
     pub retention_days: u16,
     /// Whether the source's undo log has any records, in this page or elsewhere.
     pub has_records: bool,

@@ -37,13 +37,11 @@ pub(super) const TYPE_PREFIX: &[u8] = b"\0message";
 pub(super) struct MessageDescriptor {
     /// The last epoch that the deposed cell served.
     epoch: Epoch,
-    #[serde(rename = "number")]
     message_number: u64,
     queue: String,
     /// True if the standby already had this queue, and the message was queued before the failover. If the queue's id no
     /// longer exists in the serving cell, the tenant has deleted or purged the queue, and the message must not be
     /// copied.
-    #[serde(rename = "is_queue_sent")]
     standby_had_queue: bool,
     /// The message. An encrypted body is included only when the descriptor is part of a [`MessagePayload`].
     message: Message,
@@ -51,7 +49,6 @@ pub(super) struct MessageDescriptor {
 
 #[derive(Serialize, Deserialize)]
 struct MessagePayload {
-    #[serde(rename = "summary")]
     descriptor: MessageDescriptor,
     /// The account key that encrypts the message body, itself encrypted for transit. `None` if the body is not
     /// encrypted.

@@ -39,9 +39,7 @@ pub(super) type VersionLocation = (BucketId, String, VersionId);
 /// The data that the serving cell needs to decide whether it has a version.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(super) struct VersionDescriptor {
-    #[serde(rename = "place")]
     pub location: VersionLocation,
-    #[serde(rename = "kept")]
     pub unsent_version: UnsentVersion,
     pub etag: Etag,
     locks: VersionLocks,

@@ -34,9 +34,7 @@ use serde::{Deserialize, Serialize};
 
 #[derive(Serialize, Deserialize)]
 struct VersionPayload {
-    #[serde(rename = "kept")]
     unsent_version: UnsentVersion,
-    #[serde(rename = "sent")]
     outgoing: OutgoingObject,
     /// The account key from the deposed cell, encrypted for transit.
     account_key: Option<Vec<u8>>,

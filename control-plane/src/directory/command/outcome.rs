@@ -19,28 +19,22 @@ pub enum CommandResult {
         cell: CellId,
         epoch: Epoch,
     },
-    #[serde(rename = "Claimed")]
     BucketClaimed {
         claim: ClaimId,
     },
     // The following variants were added in directory format 2.
     /// A long-running operation was started. Holds the id under which its progress is shown.
-    #[serde(rename = "Operation")]
     OperationStarted {
         operation: u64,
     },
     /// The idempotency key has not been used before.
-    #[serde(rename = "First")]
     NewRequest,
     /// The same request was made before. Holds its response, or `None` if the response is unknown.
-    #[serde(rename = "Again")]
     DuplicateRequest {
-        #[serde(rename = "answer")]
         response: Option<StoredResponse>,
     },
     // The following variants were added in directory format 3.
     /// The new version of the setting.
-    #[serde(rename = "Setting")]
     SettingChanged {
         version: u64,
     },
@@ -56,7 +50,6 @@ pub enum Rejection {
     #[error("the email address belongs to account {account}; {}", account::email_in_use_advice(*.state))]
     EmailTaken { account: AccountId, state: AccountState },
     #[error("no active cell has room for another account; stamp one with `bulkhead cell stamp`")]
-    #[serde(rename = "NoRoom")]
     NoCellHasCapacity,
     #[error("account {0} not found; list accounts with `bulkhead account list`")]
     NoSuchAccount(AccountId),
@@ -71,7 +64,6 @@ pub enum Rejection {
     #[error("account {account} has no access key {key}; list its keys with `bulkhead key list {account}`")]
     NoSuchKey { account: AccountId, key: AccessKeyId },
     #[error("access key {0} was deleted or is being deleted; create another with `bulkhead key create`")]
-    #[serde(rename = "KeyGone")]
     KeyDeleted(AccessKeyId),
     #[error("access key {0} is in use and is not being deleted")]
     KeyNotDeleting(AccessKeyId),
@@ -85,10 +77,8 @@ pub enum Rejection {
     #[error("the fleet has reached the limit on cells ({cells} of {max}); retire one first")]
     TooManyCells { cells: u64, max: u64 },
     #[error("cell {cell} is {from}, but must be {} to become {to}", cell::valid_source_states(.to))]
-    #[serde(rename = "IllegalCellMove")]
     InvalidCellTransition { cell: CellId, from: String, to: String },
     #[error("cell {0} already has addresses assigned")]
-    #[serde(rename = "CellPlanned")]
     CellAddressesAlreadyAssigned(CellId),
     #[error("cell {cell} is {state}, and nodes can only be replaced in an active cell; stamp the cell again")]
     CellNotActive { cell: CellId, state: String },
@@ -99,10 +89,8 @@ pub enum Rejection {
          node {cell}-{new} has failed, replace it. If the replacement is waiting for a node that has lost its data, \
          replace that node with --lost"
     )]
-    #[serde(rename = "ReplacementUnderWay")]
     ReplacementInProgress { cell: CellId, old: NodeId, new: NodeId },
     #[error("node {cell}-{node} is not at a replacement step that allows this change")]
-    #[serde(rename = "NoSuchReplacement")]
     WrongReplacementStep { cell: CellId, node: NodeId },
     #[error("the bucket name belongs to another account; choose another name")]
     BucketTaken,
@@ -110,33 +98,18 @@ pub enum Rejection {
     TooManyBuckets { account: AccountId, buckets: u64, max: u64 },
     // The following variants were added in directory format 2.
     #[error("cell {cell} has changed to {state} in the meantime")]
-    #[serde(rename = "CellMoved")]
     CellStateChanged { cell: CellId, state: String },
     #[error("cell {cell} still has {}; empty it with `bulkhead cell drain {cell}`", text::format_count(.accounts, "account"))]
     CellHasAccounts { cell: CellId, accounts: u64 },
     #[error("cell {cell} is {state}; it must be {accepted_states}")]
-    #[serde(rename = "CellCannot")]
-    WrongCellState {
-        cell: CellId,
-        state: String,
-        #[serde(rename = "accepted")]
-        accepted_states: String,
-    },
+    WrongCellState { cell: CellId, state: String, accepted_states: String },
     #[error(
         "cell {cell} cannot be opened: {reason}; add a valid certificate with `bulkhead cell certify {cell} \
          --certificate FILE`"
     )]
-    #[serde(rename = "CellUnvouched")]
-    CellNotCertified {
-        cell: CellId,
-        #[serde(rename = "why")]
-        reason: String,
-    },
+    CellNotCertified { cell: CellId, reason: String },
     #[error("no cell can accept this account: {reason}")]
-    NoCellFits {
-        #[serde(rename = "why")]
-        reason: String,
-    },
+    NoCellFits { reason: String },
     #[error("operation {0} not found; list recent operations with `bulkhead operation list`")]
     NoSuchOperation(u64),
     #[error("token {0} already exists; revoke it first, or choose another name")]
@@ -150,28 +123,19 @@ pub enum Rejection {
     #[error(
         "account {account} is {state:?}, but must be {} to become {to:?}{}", account::valid_source_states(*.to), account::undelete_hint(*.state)
     )]
-    #[serde(rename = "IllegalAccountMove")]
     InvalidAccountTransition { account: AccountId, state: AccountState, to: AccountState },
     // The following variants were added in directory format 3.
     #[error(
         "{setting} is at version {version}, but the change expects version {expected}; review the current value and \
          retry"
     )]
-    #[serde(rename = "SettingStale")]
     SettingVersionMismatch { setting: String, expected: u64, version: u64 },
     #[error(
         "a change to {setting} is in progress and has reached {updated_cells} of {}; wait, or undo it with `bulkhead \
          setting rollback {setting}`",
         text::format_count(.total_cells, "cell")
     )]
-    #[serde(rename = "SettingUnderWay")]
-    SettingRolloutInProgress {
-        setting: String,
-        #[serde(rename = "reached")]
-        updated_cells: u64,
-        #[serde(rename = "cells")]
-        total_cells: u64,
-    },
+    SettingRolloutInProgress { setting: String, updated_cells: u64, total_cells: u64 },
     #[error("{0} has no rollout in a state that allows this step")]
     NoRollout(String),
     #[error("{0} has no earlier value to roll back to; change it with `bulkhead setting set {0}`")]
@@ -180,71 +144,36 @@ pub enum Rejection {
         "the setting would have separate values for {overrides} cells, but the limit is {max}; set it for the whole \
          fleet instead"
     )]
-    #[serde(rename = "TooManyTargets")]
-    TooManySettingOverrides {
-        #[serde(rename = "targets")]
-        overrides: u64,
-        max: u64,
-    },
+    TooManySettingOverrides { overrides: u64, max: u64 },
     // The following variants were added in directory format 7.
     #[error(
         "the directory already belongs to fleet {0}; recovery from a snapshot or from cells requires an empty directory"
     )]
-    #[serde(rename = "FleetKnown")]
     FleetIdAlreadySet(FleetId),
     #[error("the directory is not being recovered")]
     NotRecovering,
     #[error("cell {cell} cannot reserve this capacity for account {account}: {reason}")]
-    CannotReserve {
-        account: AccountId,
-        cell: CellId,
-        #[serde(rename = "why")]
-        reason: String,
-    },
+    CannotReserve { account: AccountId, cell: CellId, reason: String },
     #[error("account {account} is {state:?}; only a deleted account can be undeleted")]
     AccountNotDeleted { account: AccountId, state: AccountState },
     // The following variants were added in directory format 9.
     #[error("account {account} cannot move: {reason}")]
-    CannotMove {
-        account: AccountId,
-        #[serde(rename = "why")]
-        reason: String,
-    },
+    CannotMove { account: AccountId, reason: String },
     // The following variants were added in directory format 10.
     #[error("host {0} not found; list hosts with `bulkhead host list`")]
     NoSuchHost(HostName),
     #[error("{reason}")]
-    #[serde(rename = "Host")]
-    HostConflict {
-        #[serde(rename = "why")]
-        reason: String,
-    },
+    HostConflict { reason: String },
     #[error("{reason}")]
-    #[serde(rename = "Rollout")]
-    RolloutConflict {
-        #[serde(rename = "why")]
-        reason: String,
-    },
+    RolloutConflict { reason: String },
     // The following variants were added in directory format 11.
     #[error("account {account}: {reason}")]
-    #[serde(rename = "Standby")]
-    StandbyConflict {
-        account: AccountId,
-        #[serde(rename = "why")]
-        reason: String,
-    },
+    StandbyConflict { account: AccountId, reason: String },
     #[error("{reason}")]
-    #[serde(rename = "Backup")]
-    BackupConflict {
-        #[serde(rename = "why")]
-        reason: String,
-    },
+    BackupConflict { reason: String },
     // The following variants were added in directory format 12.
     /// The general rejection for a command that conflicts with the state of the directory. New commands use it instead
     /// of adding a variant.
     #[error("{reason}")]
-    Conflict {
-        #[serde(rename = "why")]
-        reason: String,
-    },
+    Conflict { reason: String },
 }

@@ -21,7 +21,6 @@ pub struct BackupScheduleChangedAt(pub Timestamp);
 pub struct BackupConfig {
     pub target: Option<BackupTarget>,
     /// The time since which backups have gone to this target.
-    #[serde(rename = "since")]
     pub target_set_at: Timestamp,
     /// The scopes (cells, or the whole fleet) in which new accounts are backed up automatically.
     pub scopes: Vec<BackupScope>,
@@ -29,7 +28,6 @@ pub struct BackupConfig {
     pub revision: u64,
     /// The time at which the last restore drill finished or failed to start, and the error if it failed.
     pub last_drill: Option<(Timestamp, Option<String>)>,
-    #[serde(rename = "last_good_drill")]
     pub last_successful_drill: Option<BackupRestore>,
 }
 
@@ -38,10 +36,8 @@ pub struct RestoreRecord {
     pub restore: BackupRestore,
     /// The cell into which the whole account is restored, and the epoch of the restored copy. `None` if only objects
     /// are restored, or if a drill only reads the backup back.
-    #[serde(rename = "copy")]
     pub destination: Option<(CellId, Epoch)>,
     /// Whether objects are restored with their retention and legal holds.
-    #[serde(rename = "keeps_locks")]
     pub preserves_object_locks: bool,
 }
 

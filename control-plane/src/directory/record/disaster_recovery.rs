@@ -12,7 +12,6 @@ pub struct WrittenOffAccount {
     pub cell: CellId,
     pub display_name: String,
     pub email: String,
-    #[serde(rename = "at")]
     pub written_off_at: Timestamp,
 }
 
@@ -22,7 +21,6 @@ pub struct WrittenOffAccount {
 pub struct StoredTombstone {
     pub tombstone: Tombstone,
     /// When the directory recorded the tombstone.
-    #[serde(rename = "at")]
     pub recorded_at: Timestamp,
 }
 
@@ -63,8 +61,6 @@ pub enum UnsentWritesState {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LastFreshnessMarker {
     /// Distinguishes the cell from a later one of the same name.
-    #[serde(rename = "created")]
     pub cell_created: Timestamp,
-    #[serde(rename = "at")]
     pub committed_at: Timestamp,
 }

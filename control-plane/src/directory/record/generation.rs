@@ -11,13 +11,10 @@ use serde::{Deserialize, Serialize};
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VersionGeneration {
     /// The first version of the routing table in this generation.
-    #[serde(rename = "first")]
     pub first_routing_version: u64,
     /// The change counter of the settings when the generation started.
-    #[serde(rename = "settings_counter")]
     pub initial_settings_counter: u64,
     /// The version under which the settings are published until they first change in this generation.
-    #[serde(rename = "settings_version")]
     pub initial_settings_version: u64,
 }
 

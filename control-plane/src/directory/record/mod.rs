@@ -142,7 +142,6 @@ pub struct BucketRecord {
     pub claim: ClaimId,
     /// Whether the cell has confirmed that the bucket exists.
     pub committed: bool,
-    #[serde(rename = "claimed")]
     pub claimed_at: Timestamp,
 }
 
@@ -356,9 +355,7 @@ pub struct OperationRecord {
     pub target: String,
     pub state: OperationState,
     pub steps: Vec<OperationStep>,
-    #[serde(rename = "began")]
     pub started_at: Timestamp,
-    #[serde(rename = "by")]
     pub started_by: String,
     /// The [`Reason::stored_kind`] of the last step.
     pub last_step_kind: Option<Tagged<ReasonKind>>,
@@ -393,7 +390,6 @@ pub struct TokenRecord {
     pub role: Role,
     /// Hex SHA-256 of the token, which has 256 random bits.
     pub digest: String,
-    #[serde(rename = "created")]
     pub created_at: Timestamp,
 }
 
@@ -412,12 +408,9 @@ pub struct IdempotencyKey(pub String);
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct IdempotentRequest {
     /// Hex SHA-256 of caller, method, path and body.
-    #[serde(rename = "request")]
     pub request_digest: String,
-    #[serde(rename = "began")]
     pub started_at: Timestamp,
     /// `None` while the outcome is unknown.
-    #[serde(rename = "answer")]
     pub response: Option<StoredResponse>,
 }
 
@@ -437,24 +430,17 @@ pub struct DirectoryMeta {
     /// The latest id that was issued for a claim, which is a reservation of a bucket name.
     pub last_claim: ClaimId,
     /// The time of the last command, made monotonic.
-    #[serde(rename = "time")]
     pub last_command_at: Timestamp,
-    #[serde(rename = "accounts")]
     pub account_count: u64,
-    #[serde(rename = "buckets")]
     pub bucket_count: u64,
-    #[serde(rename = "cells")]
     pub cell_count: u64,
 }
 
 /// The sequence numbers of operations, audit entries and idempotent requests. Since directory format 2.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Counters {
-    #[serde(rename = "last_operation")]
     pub last_operation_id: u64,
-    #[serde(rename = "last_audit")]
     pub last_audit_entry_id: u64,
     /// The number of requests ever stored by idempotency key, including those that have since been deleted.
-    #[serde(rename = "last_idempotent")]
     pub idempotent_request_count: u64,
 }

@@ -17,17 +17,12 @@ use serde::{Deserialize, Serialize};
 pub struct MoveRecord {
     pub state: Move,
     /// The capacity that the target cell reserves for the account until the move is committed or abandoned.
-    #[serde(rename = "room")]
     pub reserved: ResourceAmounts,
-    #[serde(rename = "began")]
     pub started_at: Timestamp,
     /// When the move entered its current step.
-    #[serde(rename = "since")]
     pub step_entered_at: Timestamp,
-    #[serde(rename = "by")]
     pub started_by: String,
     /// The error that is blocking the move, if any.
-    #[serde(rename = "trouble")]
     pub last_error: Option<String>,
     pub expected_pause_ms: Option<u64>,
     pub purpose: MovePurpose,
@@ -136,19 +131,14 @@ pub struct FailoverRecord {
     pub to: CellId,
     /// The last epoch that the source cell may have served.
     pub epoch: Epoch,
-    #[serde(rename = "at")]
     pub failed_over_at: Timestamp,
-    #[serde(rename = "in_sync")]
     pub sync_point: Option<SyncPoint>,
     /// The change feed position that the standby had reached. Set once the standby serves the account.
-    #[serde(rename = "position")]
     pub feed_position: Option<Vec<u8>>,
     /// The number of stored [`crate::transfers::standbys::record::UnsentChangePage`]s.
-    #[serde(rename = "pages")]
     pub unsent_page_count: u32,
     /// The number of changes that had not reached the standby and, if their list is incomplete, the reason. Set once
     /// the changes have been listed.
-    #[serde(rename = "unsent")]
     pub unsent_count_and_error: Option<(u64, Option<String>)>,
 }
 

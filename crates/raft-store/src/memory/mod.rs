@@ -26,7 +26,6 @@ type FamilyRows = BTreeMap<Vec<u8>, Bytes>;
 pub struct MemoryStore {
     families: BTreeMap<u8, FamilyRows>,
     /// The index of a family that simulates corruption: reads of its rows fail with a checksum error.
-    #[serde(rename = "damaged")]
     damaged_family: Option<u8>,
     #[serde(skip)]
     empty_map: FamilyRows,

@@ -49,7 +49,6 @@ pub(crate) struct WireVoteRequest {
     vote: Vote,
     last_log_id: Option<LogId>,
     /// The leader of the previous term has asked for this election.
-    #[serde(rename = "is_transfer")]
     is_leadership_transfer: bool,
 }
 

@@ -28,7 +28,6 @@ pub(crate) enum WireError {
 pub(crate) enum ProposeResponse {
     Outcome(Bytes),
     NotExecuted(String),
-    #[serde(rename = "Unknown")]
     OutcomeUnknown(String),
 }
 

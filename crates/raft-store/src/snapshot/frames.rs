@@ -30,7 +30,6 @@ pub(crate) const PREFIX_BYTES: usize = 5;
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(crate) struct CheckpointHeader {
     pub vote: Vote,
-    #[serde(rename = "applied")]
     pub applied_state: AppliedState,
     /// Name and length of each file.
     pub files: Vec<(String, u64)>,
@@ -41,7 +40,6 @@ pub(crate) struct CheckpointHeader {
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum TransferCall {
     /// Does nothing. Only release 0.1.0 sends it, so release 0.3.0 keeps only the variant's number.
-    #[serde(rename = "Probe")]
     CheckSupport,
     Begin(Box<CheckpointHeader>),
     /// Asks whether the receiver has the whole file. If the file is complete but its checksum differs, the receiver
@@ -68,7 +66,6 @@ pub(crate) enum TransferCall {
 pub(crate) enum TransferReply {
     Ok,
     /// The receiver has this many bytes of the file.
-    #[serde(rename = "Has")]
     ReceivedBytes(u64),
     /// The receiver has no transfer in progress, usually because it has restarted. The sender must send `Begin` again.
     /// Files that were already received are kept.

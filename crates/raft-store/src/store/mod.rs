@@ -85,11 +85,9 @@ pub(crate) struct Store {
 /// The last log id, the membership and the format version that a database has applied.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(crate) struct AppliedState {
-    #[serde(rename = "last")]
     pub last_log_id: Option<LogId>,
     pub membership: StoredMembership,
     /// The Raft group's format version. See [`crate::format_version`].
-    #[serde(rename = "version")]
     pub format_version: u8,
 }
 
