@@ -63,7 +63,6 @@ pub struct StandbyDigests {
     #[serde(rename = "detail")]
     difference: Option<String>,
     /// The digests that the primary and the standby have signed. `None` if the job does not require signatures.
-    #[serde(default)]
     pub signed: Option<Box<[SignedDigests; 2]>>,
 }
 

@@ -31,7 +31,6 @@ pub struct StoredAccount {
     pub limits_version: u64,
     pub quota: Quota,
     /// The capacity that the cell reserves for the account.
-    #[serde(default)]
     pub reserved: ResourceAmounts,
     pub suspended: bool,
     pub disabled_keys: Vec<AccessKeyId>,

@@ -42,7 +42,6 @@ pub struct AccountsNeedingAction {
     #[serde(rename = "replication_failed")]
     pub with_failed_replication: Vec<AccountId>,
     /// Accounts with unsent writes for which no operator has decided whether to merge them or to let them expire.
-    #[serde(default)]
     #[serde(rename = "unsent")]
     pub with_unsent_writes: Vec<AccountId>,
     /// Why the lists could not be read.

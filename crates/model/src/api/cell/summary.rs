@@ -24,13 +24,9 @@ pub struct NodeSummary {
     /// Changes whenever the cell's bucket replication rules change.
     pub replication_revision: Option<u64>,
     /// The damage that the node has found in its copy of the index.
-    #[serde(default)]
     pub index_damage: Option<String>,
-    #[serde(default)]
     pub recovery: Option<super::IndexRecovery>,
-    #[serde(default)]
     pub requests: Vec<RequestCounts>,
-    #[serde(default)]
     #[serde(rename = "pending")]
     pub accounts_needing_action: super::AccountsNeedingAction,
 }
