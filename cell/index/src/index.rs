@@ -103,7 +103,7 @@ impl IndexHandle {
     }
 
     /// Like [`IndexHandle::execute`], but adds the details of the client's request for the command's event
-    /// notifications. Pass `request_details` only if the cell's format version is 14 or later.
+    /// notifications.
     ///
     /// # Errors
     /// Fails in the same cases as [`IndexHandle::submit`].

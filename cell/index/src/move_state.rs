@@ -8,7 +8,7 @@
 
 use super::{
     feed::{Feed, RowChange},
-    format::{V15, V16},
+    format::V16,
     keys::{
         self,
         row_types::{AccountRowType, BucketRowType, CredentialRowType},
@@ -17,7 +17,7 @@ use super::{
     record::{BlobId, Bucket, BucketId},
     undo,
 };
-use bulkhead_model::{AccountId, ClaimId, Epoch, Timestamp};
+use bulkhead_model::{AccountId, ClaimId, Epoch, Timestamp, upgrade_floor::INDEX_FORMAT_FLOOR};
 use bulkhead_raft_store::{StateReader, StoreError};
 use bulkhead_transfer::{
     AccountPresence, PresenceCommand,
@@ -221,15 +221,16 @@ pub struct ImportPage {
 }
 
 impl ImportPage {
-    /// Returns the data format that each row requires. A deleted row can require one too, because older builds reject
-    /// any change to a row type that they do not recognize.
-    pub fn required_formats(&self) -> impl Iterator<Item = u8> {
+    /// Returns the data format that a cell needs to import the page. A deleted row can require a format too, because
+    /// older builds reject any change to a row type that they do not recognize.
+    pub fn required_format(&self) -> u8 {
         let rows = self.rows.iter().chain(self.buckets.iter().flat_map(|bucket| &bucket.rows));
-        rows.filter_map(|RowChange { family_index, key, value }| {
+        let row_formats = rows.filter_map(|RowChange { family_index, key, value }| {
             let value = value.as_deref();
             let value_format = value.and_then(|value| value.first().copied());
             value_format.max(row_type_format(*family_index, key)).max(content_format(*family_index, key, value))
-        })
+        });
+        row_formats.fold(INDEX_FORMAT_FLOOR, u8::max)
     }
 }
 
@@ -245,20 +246,14 @@ fn row_type_format(family_index: u8, key: &[u8]) -> Option<u8> {
     }
 }
 
-/// Returns the format that a row needs because of text in it: a policy with the action for reading the undo log, or the
-/// password of a webhook.
+/// Returns the format that a row needs because of text in it: a policy with the action for reading the undo log.
 fn content_format(family_index: u8, key: &[u8], value: Option<&[u8]>) -> Option<u8> {
     let account_row_type = AccountRowType::of(key).filter(|_| family_index == keys::accounts::FAMILY.index);
     let may_have_policy = family_index == keys::credentials::FAMILY.index
         || undo::identity_row_types()
             .chain(keys::restrictions::ROW_TYPES)
             .any(|row_type| Some(row_type) == account_row_type);
-    if may_have_policy && value.is_some_and(undo::mentions_read_action) {
-        return Some(V16);
-    }
-
-    let topic = value.filter(|_| account_row_type == Some(AccountRowType::Topic))?;
-    crate::format::decode(topic).is_ok_and(|topic: crate::queue::topic::Topic| topic.has_password()).then_some(V15)
+    (may_have_policy && value.is_some_and(undo::mentions_read_action)).then_some(V16)
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -140,7 +140,7 @@ impl TransferService {
     /// Rejects a page with rows that need a newer storage format than this cell has.
     pub(super) fn check_can_decode_rows(&self, page: &ImportPage) -> Result<(), TransferError> {
         let format_version = self.node.index.replica().format_version();
-        if page.required_formats().max() > Some(format_version) {
+        if page.required_format() > format_version {
             return Err(TransferError::StorageFormatTooOld(format_version));
         }
         Ok(())

@@ -15,7 +15,6 @@ use super::{
     coding::CodingCommand,
     encryption::{AccountKeyCommand, DefaultEncryption, EncryptObject, Encryption},
     feed::FeedCommand,
-    format::Record,
     identity::{AccessKeyLastUse, AccountConfigChange, AccountConfigRevision},
     legacy::RetiredCommand,
     lifecycle::{LifecycleRule, TransitionMinSize},
@@ -62,7 +61,6 @@ pub struct CommandEnvelope {
     /// [`Rejection::AccountMoved`].
     pub routed_account_and_epoch: Option<(AccountId, Epoch)>,
     /// Details of the client's request, which are included in the event notifications that the command produces.
-    /// Requires cell format version 14.
     pub request_details: Option<RequestDetails>,
     pub command: Command,
 }
@@ -318,13 +316,6 @@ impl Command {
         command
     }
 
-    /// Whether the command selects a version by a [foreign id](ClientVersionId::Foreign).
-    pub fn has_foreign_version_id(&self) -> bool {
-        let is_foreign = |version: &Option<ClientVersionId>| version.is_some_and(ClientVersionId::is_foreign);
-        matches!(self, Self::ChangeObject { version, .. } if is_foreign(version))
-            || matches!(self, Self::DeleteObjects { objects, .. } if objects.iter().any(|object| is_foreign(&object.version)))
-    }
-
     /// Whether a client's request for this command can produce events.
     pub fn can_produce_events(&self) -> bool {
         matches!(
@@ -422,26 +413,6 @@ impl BucketChange {
             Self::Notifications { .. } => Call::PutBucketNotificationConfiguration,
             Self::Deduplication { .. } => Call::PutBucketDeduplication,
             Self::Quota(_) => Call::PutBucketQuota,
-        }
-    }
-
-    /// The oldest format that can express the change.
-    pub fn required_format(&self) -> u8 {
-        match self {
-            Self::Versioning { .. } | Self::ObjectLock { .. } | Self::Tags(_) | Self::MergeTags { .. } => 4,
-            Self::Lifecycle { rules, .. } => crate::format::format_for_lifecycle_rules(rules),
-            Self::Policy(_)
-            | Self::PublicAccessBlock(_)
-            | Self::Cors(_)
-            | Self::Website(_)
-            | Self::OwnershipControls(_) => 5,
-            Self::Ownership(_) | Self::Acl(_) => 6,
-            Self::Logging(_) => 9,
-            Self::Encryption { .. } => 10,
-            Self::Replication(rules) => rules.as_ref().map_or(13, Record::version),
-            Self::SuspendAcceleration | Self::Notifications { .. } | Self::Deduplication { .. } => 14,
-            Self::Quota(_) => 15,
-            Self::SetOption(_) => 16,
         }
     }
 }

@@ -216,7 +216,7 @@ impl Record for ReplicationConfig {
 }
 
 /// The oldest format that can express these rules.
-pub(crate) fn format_for_lifecycle_rules(rules: &[LifecycleRule]) -> u8 {
+fn format_for_lifecycle_rules(rules: &[LifecycleRule]) -> u8 {
     if rules.iter().all(|rule| rule.transitions.is_empty()) { V4 } else { V14 }
 }
 
@@ -373,6 +373,7 @@ impl Record for ObjectHead {
     const NEWEST_FORMAT: u8 = V15;
 }
 
+// Outcomes keep the oldest format that can express them, because a `RecordedOutcome` row has its outcome's format.
 impl Record for CommandResponse {
     const TYPE_NAME: &'static str = "what a command did";
     const NEWEST_FORMAT: u8 = V15;

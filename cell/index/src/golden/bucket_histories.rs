@@ -38,5 +38,5 @@ fn bucket_history_matches_golden_bytes() {
         keys::buckets::options(BucketId(1)).key,
     ];
     lines.0.extend(row_keys.map(|key| format!("Key {}", hex::encode(key))));
-    assert_eq!(lines.0, include_str!("v16.txt").lines().collect::<Vec<_>>());
+    lines.assert_matches(include_str!("v16.txt"));
 }

@@ -41,5 +41,5 @@ fn coding_records_match_golden_bytes() {
     let queue_keys = [CodingQueue::Waiting, CodingQueue::CopiesAndShards, CodingQueue::CopiesToFree]
         .map(|queue| keys::coding::queue_entry(queue, (time, blob())).key);
     lines.0.extend(row_keys.into_iter().chain(queue_keys).map(|key| format!("Key {}", hex::encode(key))));
-    assert_eq!(lines.0, include_str!("v14_coding.txt").lines().collect::<Vec<_>>());
+    lines.assert_matches(include_str!("v14_coding.txt"));
 }

@@ -21,5 +21,5 @@ fn tombstones_and_recovery_notes_match_golden_bytes() {
 
     let command = Command::PutFleetRecoveryNotes("n".into());
     lines.add("Command.PutFleetNotes", &CommandEnvelope::new(Timestamp(1), command));
-    assert_eq!(lines.0, include_str!("v14_recovery.txt").lines().collect::<Vec<_>>());
+    lines.assert_matches(include_str!("v14_recovery.txt"));
 }

@@ -38,5 +38,5 @@ fn discard_proofs_match_golden_bytes() {
     }
 
     lines.add("Outcome.MayBeLastCopy", &Outcome::Err(Rejection::MayBeLastCopy));
-    assert_eq!(lines.0, include_str!("v14_discards.txt").lines().collect::<Vec<_>>(), "now:\n{}\n", lines.0.join("\n"));
+    lines.assert_matches(include_str!("v14_discards.txt"));
 }

@@ -69,7 +69,7 @@ fn format_15_matches_golden_bytes() {
     ];
 
     lines.0.extend(keys.map(|key| format!("Key {}", hex::encode(key))));
-    assert_eq!(lines.0, include_str!("v15.txt").lines().collect::<Vec<_>>());
+    lines.assert_matches(include_str!("v15.txt"));
 }
 
 fn add_restrictions(lines: &mut GoldenLines, account: AccountId) {

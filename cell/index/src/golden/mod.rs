@@ -2,6 +2,8 @@
 //!
 //! Each line of `golden/v1.txt` and its successors contains a label and hex bytes. Never change a line, and add lines
 //! only to a format that has not been released. Some labels are therefore former names of the types and commands.
+//!
+//! Commands are no longer written in formats below the floor, so such a line must only decode to its sample.
 
 use super::{
     bookkeeping::{
@@ -19,7 +21,10 @@ use super::{
     },
     version::{BucketMode, VersionAttributes},
 };
-use bulkhead_model::{AccessKeyId, AccountId, AccountLimits, ClaimId, Epoch, NodeId, RequestId, Timestamp};
+use bulkhead_model::{
+    AccessKeyId, AccountId, AccountLimits, ClaimId, Epoch, NodeId, RequestId, Timestamp,
+    upgrade_floor::INDEX_FORMAT_FLOOR,
+};
 use std::fmt::Debug;
 
 mod bucket_histories;
@@ -342,6 +347,27 @@ impl GoldenLines {
         assert_eq!(decode::<T>(&bytes).as_ref(), Ok(sample), "{name}");
         self.0.push(format!("{name} {}", hex::encode(bytes)));
     }
+
+    #[track_caller]
+    fn assert_matches(&self, golden_lines: &str) {
+        assert_eq!(self.0, self.expected_lines(golden_lines), "now:\n{}\n", self.0.join("\n"));
+    }
+
+    /// Returns the golden lines as this build must write them.
+    fn expected_lines(&self, golden_lines: &str) -> Vec<String> {
+        let is_unchanged = |line: &str| self.0.iter().any(|sample| sample == line);
+        let reencode = |line: &str| if is_unchanged(line) { None } else { reencode_old_command(line) };
+        golden_lines.lines().map(|line| reencode(line).unwrap_or_else(|| line.to_owned())).collect()
+    }
+}
+
+/// Decodes and encodes the line of a command whose format is below the floor. Returns `None` for other lines.
+fn reencode_old_command(line: &str) -> Option<String> {
+    let (label, hex_bytes) = line.rsplit_once(' ')?;
+    let old_bytes = hex::decode(hex_bytes).ok().filter(|bytes| bytes[0] < INDEX_FORMAT_FLOOR)?;
+    let bytes = encode(&decode::<CommandEnvelope>(&old_bytes).ok()?);
+    assert_eq!(bytes[0], INDEX_FORMAT_FLOOR, "{label}");
+    Some(format!("{label} {}", hex::encode(bytes)))
 }
 
 /// Adds a sample of every record that has a checksum, using algorithms that need format 3.
@@ -451,7 +477,7 @@ fn add_records(lines: &mut GoldenLines) {
     lines.add("index entry", &());
 }
 
-fn all_sample_lines() -> Vec<String> {
+fn all_sample_lines() -> GoldenLines {
     let mut lines = GoldenLines::default();
     add_records(&mut lines);
     for (name, command) in commands() {
@@ -492,19 +518,18 @@ fn all_sample_lines() -> Vec<String> {
     }
 
     lines.0.push(format!("inline body {}", hex::encode(encode_inline_body(&[1, 2, 3]))));
-    lines.0
+    lines
 }
 
 #[test]
 fn every_format_matches_golden_bytes() {
-    let lines = all_sample_lines();
-    for (version, expected) in (1..).zip(GOLDEN_FILES) {
-        // Matches the space after the label, followed by the version byte.
-        let has_version = |line: &&String| line.contains(&format!(" {version:02x}"));
-        let actual: Vec<_> = lines.iter().filter(has_version).collect();
-        let expected: Vec<_> = expected.lines().collect();
-        assert_eq!(actual, expected, "format {version} is now encoded as:\n{actual:#?}\n");
-    }
+    let mut lines = all_sample_lines();
+    let mut expected: Vec<_> = GOLDEN_FILES.iter().flat_map(|file| lines.expected_lines(file)).collect();
+
+    // The files are grouped by format, and the samples by subject.
+    lines.0.sort();
+    expected.sort();
+    assert_eq!(lines.0, expected, "now:\n{}\n", lines.0.join("\n"));
 }
 
 #[test]

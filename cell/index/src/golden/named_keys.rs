@@ -51,6 +51,5 @@ fn named_keys_match_golden_bytes() {
         lines.add(&format!("Command.ChangeIdentities.{name}"), &envelope);
     }
 
-    let expected: Vec<_> = include_str!("v10_named_keys.txt").lines().collect();
-    assert_eq!(lines.0, expected, "now:\n{}\n", lines.0.join("\n"));
+    lines.assert_matches(include_str!("v10_named_keys.txt"));
 }

@@ -88,5 +88,5 @@ fn notifications_match_golden_bytes() {
     lines.0.extend(
         Kind::ALL.iter().map(|kind| format!("{} {}", kind.name(), hex::encode(append_unversioned(kind, Vec::new())))),
     );
-    assert_eq!(lines.0, include_str!("v14_notifications.txt").lines().collect::<Vec<_>>());
+    lines.assert_matches(include_str!("v14_notifications.txt"));
 }

@@ -14,5 +14,5 @@ fn private_key_matches_golden_bytes() {
     lines.add("PrivateKey", &key);
     let command = Command::Move(MoveCommand::CreateTransferPrivateKey(key));
     lines.add("Command", &CommandEnvelope::new(Timestamp(1), command));
-    assert_eq!(lines.0, ["PrivateKey 0e0107", "Command 0e010000270a0107"]);
+    lines.assert_matches("PrivateKey 0e0107\nCommand 0e010000270a0107");
 }

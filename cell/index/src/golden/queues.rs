@@ -186,5 +186,5 @@ fn queues_match_golden_bytes() {
         lines.0.push(format!("key {}", hex::encode(key)));
     }
 
-    assert_eq!(lines.0, include_str!("v14_queues.txt").lines().collect::<Vec<_>>());
+    lines.assert_matches(include_str!("v14_queues.txt"));
 }

@@ -37,5 +37,5 @@ fn relocations_match_golden_bytes() {
         lines.add(&format!("Command.{name}"), &CommandEnvelope::new(time, command));
     }
 
-    assert_eq!(lines.0, include_str!("v14_relocation.txt").lines().collect::<Vec<_>>());
+    lines.assert_matches(include_str!("v14_relocation.txt"));
 }

@@ -85,5 +85,5 @@ fn rewind_safeguards_match_golden_bytes() {
         lines.add(&format!("Command.{name}"), &CommandEnvelope::new(time, command));
     }
 
-    assert_eq!(lines.0, include_str!("v14_restores.txt").lines().collect::<Vec<_>>());
+    lines.assert_matches(include_str!("v14_restores.txt"));
 }

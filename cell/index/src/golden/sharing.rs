@@ -82,6 +82,5 @@ fn shared_blobs_match_golden_bytes() {
         lines.add(&format!("Command.{name}"), &CommandEnvelope::new(time, command));
     }
 
-    let expected: Vec<_> = include_str!("v14_sharing.txt").lines().collect();
-    assert_eq!(lines.0, expected, "now:\n{}\n", lines.0.join("\n"));
+    lines.assert_matches(include_str!("v14_sharing.txt"));
 }

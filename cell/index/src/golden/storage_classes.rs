@@ -69,8 +69,7 @@ fn storage_classes_match_golden_bytes() {
         lines.add(&format!("Command.{name}"), &CommandEnvelope::new(time, command));
     }
 
-    let expected: Vec<_> = include_str!("v14_storage_classes.txt").lines().collect();
-    assert_eq!(lines.0, expected, "now:\n{}\n", lines.0.join("\n"));
+    lines.assert_matches(include_str!("v14_storage_classes.txt"));
 }
 
 #[test]
@@ -123,6 +122,5 @@ fn transitions_match_golden_bytes() {
         lines.add(&format!("Command.{name}"), &CommandEnvelope::new(time, command));
     }
 
-    let expected: Vec<_> = include_str!("v14_transitions.txt").lines().collect();
-    assert_eq!(lines.0, expected, "now:\n{}\n", lines.0.join("\n"));
+    lines.assert_matches(include_str!("v14_transitions.txt"));
 }

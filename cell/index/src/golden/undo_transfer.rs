@@ -70,5 +70,5 @@ fn undo_log_transfer_matches_golden_bytes() {
         page,
     });
     lines.add("Command.Move.ImportOnto", &CommandEnvelope::new(time, command));
-    assert_eq!(lines.0, include_str!("v14_undo_transfer.txt").lines().collect::<Vec<_>>());
+    lines.assert_matches(include_str!("v14_undo_transfer.txt"));
 }

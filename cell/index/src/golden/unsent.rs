@@ -43,7 +43,7 @@ fn unsent_versions_match_golden_bytes() {
         lines.add(&format!("Command.{name}"), &CommandEnvelope::new(time, command));
     }
 
-    assert_eq!(lines.0, include_str!("v14_unsent.txt").lines().collect::<Vec<_>>());
+    lines.assert_matches(include_str!("v14_unsent.txt"));
 }
 
 #[test]
@@ -53,5 +53,5 @@ fn replication_jobs_match_golden_bytes() {
     let command = Command::Replication(ReplicationCommand::StartJob { account: account() });
     lines.add("BeginJob", &CommandEnvelope::new(time, command));
     lines.add("LatestJob", &LatestReplicationJob(2));
-    assert_eq!(lines.0, ["BeginJob 0e03000029040c313233343536373839303132", "LatestJob 0e02"]);
+    lines.assert_matches("BeginJob 0e03000029040c313233343536373839303132\nLatestJob 0e02");
 }

@@ -57,8 +57,9 @@ macro_rules! row_types {
                 match self { $(Self::$kind => RowCategory::$category),+ }
             }
 
-            /// The lowest data format of a command that imports or deletes such a row in a move. Moves began with format
-            /// 11. A new type needs the format that adds it, because a build rejects row types that it does not know.
+            /// The lowest data format of a command that imports or deletes such a row in a move: 15 for the types
+            /// of release 0.1.0. A later type needs the format that adds it, because a build rejects row types that it
+            /// does not know.
             pub fn move_format(self) -> u8 {
                 match self { $(Self::$kind => $format),+ }
             }
@@ -82,37 +83,37 @@ row_types! {
     ///
     /// A rewind never restores a deleted named key or access key.
     AccountRowType {
-        Record = 1: Tenant, 11, Kept, None;
-        Totals = 2: CellLocal, 11, Kept, None;
-        Limits = 3: Tenant, 11, Kept, None;
-        Settings = 4: Tenant, 11, Kept, None;
-        Revision = 5: Tenant, 11, Kept, None;
-        User = 6: Tenant, 11, Restored, Some(User);
-        Group = 7: Tenant, 11, Restored, Some(Group);
-        Policy = 8: Tenant, 11, Restored, Some(Policy);
-        Role = 9: Tenant, 11, Restored, Some(Role);
-        Provider = 10: Tenant, 11, Restored, Some(IdentityProvider);
-        MeteredHour = 11: Usage, 11, Kept, None;
-        MeteredBucket = 12: Usage, 11, Kept, None;
-        MeteredTraffic = 13: Usage, 11, Kept, None;
-        AccountKey = 14: Tenant, 11, Kept, None;
-        NamedKey = 15: Tenant, 11, Kept, Some(KmsKey);
-        Alias = 16: Tenant, 11, Kept, Some(KeyAlias);
-        Secret = 17: Tenant, 11, Kept, None;
-        UndoDays = 18: Tenant, 11, Kept, None;
-        KeyRegion = 19: Tenant, 11, Kept, None;
-        Queue = 20: Tenant, 14, Kept, Some(Queue);
-        Topic = 21: Tenant, 14, Kept, Some(Topic);
-        QueueActivity = 22: Tenant, 14, Kept, None;
-        Listeners = 23: Tenant, 14, Kept, None;
-        Backlog = 24: CellLocal, 14, Kept, None;
-        MessageTotals = 25: CellLocal, 14, Kept, None;
-        Message = 26: Messages, 14, Kept, None;
-        Schedule = 27: CellLocal, 14, Kept, None;
-        Restriction = 28: Tenant, 11, Kept, None;
-        Paused = 29: Tenant, 11, Kept, None;
-        Withdrawn = 30: Tenant, 11, Kept, None;
-        Deliveries = 31: Tenant, 11, Kept, None;
+        Record = 1: Tenant, 15, Kept, None;
+        Totals = 2: CellLocal, 15, Kept, None;
+        Limits = 3: Tenant, 15, Kept, None;
+        Settings = 4: Tenant, 15, Kept, None;
+        Revision = 5: Tenant, 15, Kept, None;
+        User = 6: Tenant, 15, Restored, Some(User);
+        Group = 7: Tenant, 15, Restored, Some(Group);
+        Policy = 8: Tenant, 15, Restored, Some(Policy);
+        Role = 9: Tenant, 15, Restored, Some(Role);
+        Provider = 10: Tenant, 15, Restored, Some(IdentityProvider);
+        MeteredHour = 11: Usage, 15, Kept, None;
+        MeteredBucket = 12: Usage, 15, Kept, None;
+        MeteredTraffic = 13: Usage, 15, Kept, None;
+        AccountKey = 14: Tenant, 15, Kept, None;
+        NamedKey = 15: Tenant, 15, Kept, Some(KmsKey);
+        Alias = 16: Tenant, 15, Kept, Some(KeyAlias);
+        Secret = 17: Tenant, 15, Kept, None;
+        UndoDays = 18: Tenant, 15, Kept, None;
+        KeyRegion = 19: Tenant, 15, Kept, None;
+        Queue = 20: Tenant, 15, Kept, Some(Queue);
+        Topic = 21: Tenant, 15, Kept, Some(Topic);
+        QueueActivity = 22: Tenant, 15, Kept, None;
+        Listeners = 23: Tenant, 15, Kept, None;
+        Backlog = 24: CellLocal, 15, Kept, None;
+        MessageTotals = 25: CellLocal, 15, Kept, None;
+        Message = 26: Messages, 15, Kept, None;
+        Schedule = 27: CellLocal, 15, Kept, None;
+        Restriction = 28: Tenant, 15, Kept, None;
+        Paused = 29: Tenant, 15, Kept, None;
+        Withdrawn = 30: Tenant, 15, Kept, None;
+        Deliveries = 31: Tenant, 15, Kept, None;
         BucketHistory = 32: Tenant, 16, Kept, None;
     }
 }
@@ -128,11 +129,11 @@ row_types! {
     /// The kinds of rows in the family `credentials`. In rows of the category `Tenant`, the access key id follows the
     /// tag.
     CredentialRowType {
-        Credential = 1: Tenant, 11, Kept, None;
-        ByAccount = 2: CellLocal, 11, Kept, None;
-        UserKey = 3: Tenant, 11, Kept, Some(AccessKey);
-        KeyUse = 4: Tenant, 11, Kept, None;
-        ByPublicId = 5: CellLocal, 11, Kept, None;
+        Credential = 1: Tenant, 15, Kept, None;
+        ByAccount = 2: CellLocal, 15, Kept, None;
+        UserKey = 3: Tenant, 15, Kept, Some(AccessKey);
+        KeyUse = 4: Tenant, 15, Kept, None;
+        ByPublicId = 5: CellLocal, 15, Kept, None;
     }
 }
 
@@ -143,21 +144,21 @@ row_types! {
     /// A rewind keeps the replication and notification rules of an existing bucket, because their destinations rely on
     /// them. It keeps the quota too, like that of the account.
     BucketRowType {
-        ByName = 1: Tenant, 11, Restored, None;
-        ByOwner = 2: CellLocal, 11, Kept, None;
-        State = 3: CellLocal, 11, Kept, None;
-        Fence = 4: CellLocal, 11, Kept, None;
-        Tags = 5: Tenant, 11, Restored, Some(BucketTags);
-        Lifecycle = 6: Tenant, 11, Restored, Some(Lifecycle);
-        Report = 7: CellLocal, 11, Kept, None;
-        Access = 8: Tenant, 11, Restored, Some(BucketAccess);
-        Cors = 9: Tenant, 11, Restored, None;
-        Website = 10: Tenant, 11, Restored, None;
-        Digest = 11: CellLocal, 11, Kept, None;
-        Logging = 12: Tenant, 11, Restored, Some(Logging);
-        Replication = 13: Tenant, 11, RestoredIfDeleted, Some(Replication);
-        Notifications = 14: Tenant, 14, RestoredIfDeleted, Some(Notifications);
-        Deduplication = 15: Tenant, 14, Restored, None;
+        ByName = 1: Tenant, 15, Restored, None;
+        ByOwner = 2: CellLocal, 15, Kept, None;
+        State = 3: CellLocal, 15, Kept, None;
+        Fence = 4: CellLocal, 15, Kept, None;
+        Tags = 5: Tenant, 15, Restored, Some(BucketTags);
+        Lifecycle = 6: Tenant, 15, Restored, Some(Lifecycle);
+        Report = 7: CellLocal, 15, Kept, None;
+        Access = 8: Tenant, 15, Restored, Some(BucketAccess);
+        Cors = 9: Tenant, 15, Restored, None;
+        Website = 10: Tenant, 15, Restored, None;
+        Digest = 11: CellLocal, 15, Kept, None;
+        Logging = 12: Tenant, 15, Restored, Some(Logging);
+        Replication = 13: Tenant, 15, RestoredIfDeleted, Some(Replication);
+        Notifications = 14: Tenant, 15, RestoredIfDeleted, Some(Notifications);
+        Deduplication = 15: Tenant, 15, Restored, None;
         Quota = 16: Tenant, 15, RestoredIfDeleted, None;
         Import = 17: Tenant, 15, Kept, None;
         Options = 18: Tenant, 16, Restored, None;

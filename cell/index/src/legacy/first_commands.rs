@@ -1,14 +1,13 @@
-//! The encodings of the commands that format 1 already had. A command's *number* is the index of its variant in
-//! [`Command`].
+//! Decodes the commands that format 1 already had. A command's *number* is the index of its variant in [`Command`].
 //!
-//! Some of these commands gained fields at their end, and four of them got a new number in format 4. A command that
-//! uses none of the later fields keeps its earlier bytes.
+//! Some of these commands gained fields at their end, and four of them got a new number in format 4. Old logs hold
+//! them without the later fields, and with the earlier numbers.
 
 use crate::{
     command::{Command, DeleteObject},
     format::{V4, V6, V7, V10, V14},
 };
-use bulkhead_raft_store::record::{BodyError, TRUNCATED_BODY, append_unversioned, read_padded};
+use bulkhead_raft_store::record::{BodyError, TRUNCATED_BODY, read_padded};
 
 const PUT_PART: u8 = 12;
 const PUT_SETTINGS: u8 = 21;
@@ -41,28 +40,6 @@ fn added_field_formats(number: u8) -> &'static [u8] {
 /// Returns the number of trailing bytes that `format` omits from a command.
 fn omitted_byte_count(number: u8, format: u8) -> usize {
     added_field_formats(number).iter().filter(|added_in| **added_in > format).count()
-}
-
-/// Appends the encoding of a command in `format` to `bytes`.
-pub(crate) fn write(command: &Command, format: u8, bytes: Vec<u8>) -> Vec<u8> {
-    let command_offset = bytes.len();
-    let mut bytes = match command {
-        Command::DeleteObjects { bucket, objects, .. } if format < V4 => {
-            let objects: Vec<_> = objects.iter().map(|object| (&object.key, &object.condition)).collect();
-            append_unversioned(&(DELETE_OBJECTS, bucket, objects), bytes)
-        }
-        command => append_unversioned(command, bytes),
-    };
-
-    let number = bytes[command_offset];
-    if format < V4
-        && let Some((_, legacy_number)) = LEGACY_NUMBERS.iter().find(|(current_number, _)| *current_number == number)
-    {
-        bytes[command_offset] = *legacy_number;
-    }
-
-    bytes.truncate(bytes.len() - omitted_byte_count(number, format));
-    bytes
 }
 
 /// Reads a command in `format`. Returns the command and the number of bytes that follow it.

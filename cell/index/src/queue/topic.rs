@@ -35,14 +35,6 @@ impl Subscription {
     pub const AUTHORIZATION_ATTRIBUTE: &str = "BulkheadAuthorization";
 }
 
-impl Topic {
-    /// Whether a webhook has a password, which builds before format 15 would not send.
-    pub fn has_password(&self) -> bool {
-        let mut attributes = self.subscriptions.iter().flat_map(|subscription| &subscription.attributes);
-        attributes.any(|(name, _)| name == Subscription::AUTHORIZATION_ATTRIBUTE)
-    }
-}
-
 /// The origin of a message that came through a topic.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TopicOrigin {

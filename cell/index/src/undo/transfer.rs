@@ -6,7 +6,7 @@
 //! position are obsolete, and are deleted.
 
 use super::UndoItem;
-use bulkhead_model::{Epoch, Timestamp};
+use bulkhead_model::{Epoch, Timestamp, upgrade_floor::INDEX_FORMAT_FLOOR};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
@@ -69,9 +69,10 @@ impl TransferredUndoRecord {
 }
 
 impl UndoLogPage {
-    /// Returns the data format version of each stored value in the page.
-    pub fn required_formats(&self) -> impl Iterator<Item = u8> {
-        self.records.iter().filter_map(|record| record.previous_value.as_ref()?.first().copied())
+    /// Returns the data format that a cell needs to import the page.
+    pub fn required_format(&self) -> u8 {
+        let value_formats = self.records.iter().filter_map(|record| record.previous_value.as_ref()?.first().copied());
+        value_formats.fold(INDEX_FORMAT_FLOOR, u8::max)
     }
 }
 

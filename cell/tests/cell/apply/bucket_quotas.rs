@@ -8,7 +8,7 @@ use super::{
 use bulkhead_cell_index::{
     command::{BucketChange, CapacityDimension, Command, Rejection},
     feed::RowChange,
-    format::{self, V15},
+    format::{self, V16},
     keys,
     move_state::ImportPage,
     record::{BucketId, Layout, Object, Usage},
@@ -125,11 +125,11 @@ fn copy_of_an_account_gets_the_quota_and_the_objects_that_exceed_it() {
 }
 
 #[test]
-fn importing_even_the_removal_of_a_quota_needs_format_15() {
-    let row = keys::buckets::quota(BucketId(1));
+fn importing_even_the_removal_of_bucket_options_needs_format_16() {
+    let row = keys::buckets::options(BucketId(1));
     let removal = RowChange { family_index: row.family.index, key: row.key.into(), value: None };
     let page = ImportPage { rows: vec![removal], ..ImportPage::default() };
-    assert_eq!(page.required_formats().max(), Some(V15));
+    assert_eq!(page.required_format(), V16);
 }
 
 #[test]

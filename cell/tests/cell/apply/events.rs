@@ -11,11 +11,9 @@ use super::{
 };
 use bulkhead_cell_index::{
     command::{BucketChange, Command, CommandEnvelope, Rejection},
-    feed::RowChange,
     format,
     identity::AccountConfigChange,
     keys::{self, row_types::AccountRowType},
-    move_state::ImportPage,
     notification::{
         ALL_BUCKETS, EventFilter, Kind, ListenerCommand, NotificationRule, NotificationRules, OriginalRule,
     },
@@ -197,7 +195,7 @@ fn import_emits_no_events_and_later_events_without_queue_are_dropped() {
 }
 
 #[test]
-fn notification_rows_are_written_only_if_used_and_need_format_v14() {
+fn notification_rows_are_written_only_if_used() {
     for has_rules in [false, true] {
         let mut test_index = TestIndex::new();
         let bucket = test_index.create_bucket("one", 1);
@@ -214,13 +212,6 @@ fn notification_rows_are_written_only_if_used_and_need_format_v14() {
             .mutations;
         let row = keys::buckets::notifications(bucket);
         assert_eq!(mutations.contains(&Mutation::Delete { family: row.family, key: row.key }), has_rules);
-    }
-
-    let rules = keys::buckets::notifications(BucketId(1));
-    let message = keys::queues::message(account(1), 1);
-    for (family, key) in [(rules.family, rules.key), (message.family, message.key)] {
-        let rows = vec![RowChange { family_index: family.index, key: key.into(), value: None }];
-        assert_eq!(ImportPage { rows, ..ImportPage::default() }.required_formats().max(), Some(format::V14));
     }
 }
 
@@ -271,11 +262,8 @@ fn account_listener_gets_the_events_of_all_buckets_of_its_account_only() {
     let older_bucket = test_index.create_bucket("older", 1);
     let account_command =
         |command| Command::ChangeListener { account: account(1), bucket: ALL_BUCKETS.into(), id: QueueId(0), command };
-    let open = account_command(ListenerCommand::OpenForAccount(all_events_filter()));
-    let envelope = CommandEnvelope::new(START_TIME, open.clone());
-    assert_eq!(format::encode(&envelope)[0], format::V15);
 
-    test_index.run_ok(open);
+    test_index.run_ok(account_command(ListenerCommand::OpenForAccount(all_events_filter())));
     let newer_bucket = test_index.create_bucket("newer", 1);
     let foreign_bucket = test_index.create_bucket("foreign", 2);
     put_inline(&mut test_index, older_bucket, "a", 1, 5);
