@@ -154,9 +154,8 @@ pub const HASH_RING_POINTS_PER_CELL: usize = 64;
 /// The number of attempts to find an unused account id, or a cell with free capacity.
 pub const PLACEMENT_ATTEMPTS: usize = 4;
 
-/// The maximum size of a directory record, and the limit before directory format 12. A record must fit one Raft entry.
+/// The maximum size of a directory record. A record must fit one Raft entry.
 pub const RECORD_BYTES_MAX: usize = 4 << 20;
-pub const RECORD_BYTES_MAX_V11: usize = 1 << 20;
 const _: () = assert!(RECORD_BYTES_MAX < bulkhead_raft_store::limits::RAFT_ENTRY_BYTES_MAX);
 /// The batch sizes of a recovery of the directory. One command holds at most this many bytes of snapshot rows, this
 /// many accounts, or this many entries such as buckets and tombstones. Each command must fit one Raft entry.

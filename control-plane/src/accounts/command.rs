@@ -1,7 +1,7 @@
 //! The commands that add restrictions (records of withdrawn access) and the ids of custom access keys to the directory.
 //! Their stored formats must not change.
 
-use crate::directory::{command::DirectoryCommand, format::V13, record::key_claims::KeyClaim};
+use crate::directory::{command::DirectoryCommand, record::key_claims::KeyClaim};
 use bulkhead_model::{AccessKeyId, AccountId, restrictions::Restrictions};
 use serde::{Deserialize, Serialize};
 
@@ -19,10 +19,6 @@ pub struct MergeRestrictions {
 
 impl DirectoryCommand for MergeRestrictions {
     const TAG: Option<u32> = Some(67);
-
-    fn min_format_version(&self) -> u8 {
-        V13
-    }
 
     fn name(&self) -> String {
         "MergeRestrictions".into()
@@ -42,8 +38,4 @@ pub enum CustomKeyCommand {
 
 impl DirectoryCommand for CustomKeyCommand {
     const TAG: Option<u32> = Some(76);
-
-    fn min_format_version(&self) -> u8 {
-        V13
-    }
 }

@@ -1,6 +1,6 @@
 //! Directory commands for ACME certificates. Their stored formats must not change.
 
-use crate::directory::{command::DirectoryCommand, format::V12};
+use crate::directory::command::DirectoryCommand;
 use serde::{Deserialize, Serialize};
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -17,8 +17,4 @@ pub enum AcmeCommand {
 
 impl DirectoryCommand for AcmeCommand {
     const TAG: Option<u32> = Some(65);
-
-    fn min_format_version(&self) -> u8 {
-        V12
-    }
 }

@@ -1,7 +1,7 @@
 //! The commands that record a cell's freshness marker (a timestamp that reveals a rollback of its disks) and the state
 //! of the nodes that a recovery has expelled from their cell. Their stored formats must not change.
 
-use crate::directory::{command::DirectoryCommand, format::V13, record::expelled::ExpelledNode};
+use crate::directory::{command::DirectoryCommand, record::expelled::ExpelledNode};
 use bulkhead_model::{CellId, NodeId, Timestamp};
 use serde::{Deserialize, Serialize};
 
@@ -16,10 +16,6 @@ pub struct RecordFreshnessMarker {
 
 impl DirectoryCommand for RecordFreshnessMarker {
     const TAG: Option<u32> = Some(69);
-
-    fn min_format_version(&self) -> u8 {
-        V13
-    }
 
     fn name(&self) -> String {
         "RecordCheckpoint".into()
@@ -36,10 +32,6 @@ pub struct RecordExpelledWrites {
 
 impl DirectoryCommand for RecordExpelledWrites {
     const TAG: Option<u32> = Some(70);
-
-    fn min_format_version(&self) -> u8 {
-        V13
-    }
 
     fn name(&self) -> String {
         "RecordExpelledWrites".into()

@@ -15,7 +15,7 @@ pub enum DeclarationCommand {
 impl DirectoryCommand for DeclarationCommand {
     const TAG: Option<u32> = Some(90);
 
-    fn min_format_version(&self) -> u8 {
+    fn required_format(&self) -> u8 {
         V14
     }
 }

@@ -171,74 +171,11 @@ impl Record for Cell {
     }
 }
 
-impl Record for CommandResult {
-    const TYPE_NAME: &'static str = "what a command did";
-    const NEWEST_FORMAT: u8 = V3;
-
-    fn version(&self) -> u8 {
-        match self {
-            Self::Ok | Self::AccountPlaced { .. } | Self::BucketClaimed { .. } => V1,
-            Self::OperationStarted { .. } | Self::NewRequest | Self::DuplicateRequest { .. } => V2,
-            Self::SettingChanged { .. } => V3,
-        }
-    }
-}
-
-impl Record for Rejection {
-    const TYPE_NAME: &'static str = "a refusal";
-    const NEWEST_FORMAT: u8 = V12;
-
-    fn version(&self) -> u8 {
-        match self {
-            Self::AccountIdTaken(_)
-            | Self::KeyIdTaken
-            | Self::EmailTaken { .. }
-            | Self::NoCellHasCapacity
-            | Self::NoSuchAccount(_)
-            | Self::AccountNotActive { .. }
-            | Self::AccountNotDeleting { .. }
-            | Self::AccountNotEmpty { .. }
-            | Self::TooManyKeys { .. }
-            | Self::NoSuchKey { .. }
-            | Self::KeyDeleted(_)
-            | Self::KeyNotDeleting(_)
-            | Self::NoSuchCell(_)
-            | Self::CellExists { .. }
-            | Self::TooManyCells { .. }
-            | Self::InvalidCellTransition { .. }
-            | Self::CellAddressesAlreadyAssigned(_)
-            | Self::CellNotActive { .. }
-            | Self::NoSuchNode { .. }
-            | Self::ReplacementInProgress { .. }
-            | Self::WrongReplacementStep { .. }
-            | Self::BucketTaken
-            | Self::TooManyBuckets { .. } => V1,
-            Self::CellStateChanged { .. }
-            | Self::CellHasAccounts { .. }
-            | Self::WrongCellState { .. }
-            | Self::CellNotCertified { .. }
-            | Self::NoCellFits { .. }
-            | Self::NoSuchOperation(_)
-            | Self::TokenExists(_)
-            | Self::NoSuchToken(_)
-            | Self::TooManyTokens { .. }
-            | Self::IdempotencyMismatch(_)
-            | Self::InvalidAccountTransition { .. } => V2,
-            Self::SettingVersionMismatch { .. }
-            | Self::SettingRolloutInProgress { .. }
-            | Self::NoRollout(_)
-            | Self::NothingToRollBack(_)
-            | Self::TooManySettingOverrides { .. } => V3,
-            Self::FleetIdAlreadySet(_)
-            | Self::NotRecovering
-            | Self::CannotReserve { .. }
-            | Self::AccountNotDeleted { .. } => V7,
-            Self::CannotMove { .. } => V9,
-            Self::NoSuchHost(_) | Self::HostConflict { .. } | Self::RolloutConflict { .. } => V10,
-            Self::StandbyConflict { .. } | Self::BackupConflict { .. } => V11,
-            Self::Conflict { .. } => V12,
-        }
-    }
+// Outcomes are not stored, so all variants share a format. Release 0.1.0 rejects an outcome with a format above 12.
+records! {
+    V12;
+    CommandResult => "what a command did",
+    Rejection => "a refusal";
 }
 
 #[cfg(test)]

@@ -3,7 +3,6 @@
 
 use crate::directory::{
     command::DirectoryCommand,
-    format::V13,
     record::{Cell, disaster_recovery::WrittenOffCell, rollout::BuildRollout},
 };
 use bulkhead_api::ConfiguredValues;
@@ -42,10 +41,6 @@ pub struct RestoreConfiguration {
 
 impl DirectoryCommand for RestoreConfiguration {
     const TAG: Option<u32> = Some(68);
-
-    fn min_format_version(&self) -> u8 {
-        V13
-    }
 
     fn name(&self) -> String {
         "RestoreConfiguration".into()

@@ -1,12 +1,8 @@
 //! Directory commands for rollouts.
 
-use crate::{
-    directory::{
-        command::DirectoryCommand,
-        format::{V10, V12, encode},
-        record::rollout::{BuildProof, BuildRollout},
-    },
-    limits::RECORD_BYTES_MAX_V11,
+use crate::directory::{
+    command::DirectoryCommand,
+    record::rollout::{BuildProof, BuildRollout},
 };
 use serde::{Deserialize, Serialize};
 
@@ -30,9 +26,4 @@ pub enum RolloutCommand {
 
 impl DirectoryCommand for RolloutCommand {
     const TAG: Option<u32> = Some(61);
-
-    fn min_format_version(&self) -> u8 {
-        let (Self::StartRollout(record) | Self::UpdateRollout { next: record, .. }) = self else { return V10 };
-        if encode(&**record).len() > RECORD_BYTES_MAX_V11 { V12 } else { V10 }
-    }
 }

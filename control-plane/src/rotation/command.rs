@@ -2,7 +2,6 @@
 
 use crate::directory::{
     command::DirectoryCommand,
-    format::V13,
     record::secrets::{Rotation, SecretHistory},
 };
 use serde::{Deserialize, Serialize};
@@ -16,10 +15,6 @@ pub struct UpdateSecrets {
 
 impl DirectoryCommand for UpdateSecrets {
     const TAG: Option<u32> = Some(77);
-
-    fn min_format_version(&self) -> u8 {
-        V13
-    }
 
     fn name(&self) -> String {
         "UpdateSecrets".into()

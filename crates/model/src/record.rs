@@ -2,8 +2,9 @@
 //!
 //! A released format never changes, and the golden tests of each state machine check its bytes. A type may only gain
 //! fields at its end and variants after the existing ones, each with the next format version, so every older format can
-//! be read with the current types. A value is written in the oldest format that can express it, so that members with
-//! older builds can read it too.
+//! be read with the current types. A row is written in the oldest format that can express it, so that replicas with
+//! different builds write the same bytes. A command is written in the [floor's](crate::upgrade_floor) format, unless it
+//! needs a newer one.
 
 use postcard::{DecodeError, Deserializer, DeserializerError, UnexpectedEnd, de_flavors::Flavor, serialized_size};
 use serde::{Serialize, de::DeserializeOwned};
@@ -54,7 +55,7 @@ pub trait Record: Serialize + DeserializeOwned {
     /// The newest format of this type.
     const NEWEST_FORMAT: u8 = V1;
 
-    /// Returns the version of the oldest format that can express this value.
+    /// Returns the format in which this value is written.
     fn version(&self) -> u8 {
         V1
     }

@@ -2,8 +2,8 @@
 //! directory format 12. Their encodings must not change.
 
 use super::{DirectoryCommand, hold::HoldCommand, variant_name};
-use crate::directory::{format::V12, reason::Reason};
-use bulkhead_model::{AccountId, CellId, NodeId, tombstone::Tombstone};
+use crate::directory::reason::Reason;
+use bulkhead_model::{AccountId, CellId, NodeId, tombstone::Tombstone, upgrade_floor::DIRECTORY_FORMAT_FLOOR};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 
@@ -49,9 +49,9 @@ pub enum DisasterRecoveryCommand {
 impl DirectoryCommand for DisasterRecoveryCommand {
     const TAG: Option<u32> = Some(64);
 
-    fn min_format_version(&self) -> u8 {
-        let Self::Hold(HoldCommand::RecordCopy { copy, .. }) = self else { return V12 };
-        Reason::format_version(copy.last_error.as_ref()).max(V12)
+    fn required_format(&self) -> u8 {
+        let Self::Hold(HoldCommand::RecordCopy { copy, .. }) = self else { return DIRECTORY_FORMAT_FLOOR };
+        Reason::format_version(copy.last_error.as_ref()).max(DIRECTORY_FORMAT_FLOOR)
     }
 
     fn name(&self) -> String {

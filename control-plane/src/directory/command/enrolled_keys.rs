@@ -1,7 +1,7 @@
 //! The directory commands that record and revoke the keys of machines that are not hosts.
 
 use super::DirectoryCommand;
-use crate::directory::{format::V13, record::enrolled_keys::EnrolledKey};
+use crate::directory::record::enrolled_keys::EnrolledKey;
 use serde::{Deserialize, Serialize};
 use std::net::IpAddr;
 
@@ -15,8 +15,4 @@ pub enum EnrolledKeyCommand {
 
 impl DirectoryCommand for EnrolledKeyCommand {
     const TAG: Option<u32> = Some(78);
-
-    fn min_format_version(&self) -> u8 {
-        V13
-    }
 }

@@ -2,10 +2,12 @@
 
 use super::Command;
 use crate::directory::format::{self, NEWEST, Record, V2};
-use bulkhead_model::Timestamp;
+use bulkhead_model::{Timestamp, upgrade_floor::DIRECTORY_FORMAT_FLOOR};
 use bulkhead_raft_store::fields_added_later;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use std::fmt::{self, Debug};
+
+const FIRST_SELF_DESCRIBING_SET: u32 = 90;
 
 /// A command set: a type that defines the commands of one feature, such as hosts or backups. [`crate::machine`] uses
 /// its tag to choose the function that applies a command.
@@ -16,8 +18,12 @@ pub trait DirectoryCommand: Serialize + DeserializeOwned + Debug + Send + Sync +
     /// A set whose tag is 90 or above is [self-describing](bulkhead_model::tagged), so its commands can gain fields.
     const TAG: Option<u32>;
 
-    /// The oldest version of the directory's format that has this command.
-    fn min_format_version(&self) -> u8;
+    /// The format in which the command is written. Every command that the floor lacks must return the format that added
+    /// it, so that the leader rejects it while a member cannot read it.
+    fn required_format(&self) -> u8 {
+        const { assert!(!matches!(Self::TAG, Some(FIRST_SELF_DESCRIBING_SET..)), "the floor lacks this command set") };
+        DIRECTORY_FORMAT_FLOOR
+    }
 
     /// Returns the command's name in the audit log.
     fn name(&self) -> String {
@@ -47,17 +53,15 @@ impl<C: DirectoryCommand> Record for CommandEnvelope<C> {
     const TYPE_NAME: &'static str = "command";
     const NEWEST_FORMAT: u8 = NEWEST;
 
-    fields_added_later! { |envelope| envelope.command.min_format_version(); caller: V2 }
+    fields_added_later! { |envelope| envelope.command.required_format(); caller: V2 }
 }
 
 /// Encodes a command preceded by its tag. In postcard, this gives the same bytes as an enum variant whose index is the
 /// tag.
 mod prefixed {
-    use super::DirectoryCommand;
+    use super::{DirectoryCommand, FIRST_SELF_DESCRIBING_SET};
     use bulkhead_model::tagged::Tagged;
     use serde::{Deserialize, Deserializer, Serialize as _, Serializer, de::Error as _};
-
-    const FIRST_SELF_DESCRIBING_SET: u32 = 90;
 
     pub fn serialize<C: DirectoryCommand, S: Serializer>(command: &C, serializer: S) -> Result<S::Ok, S::Error> {
         match C::TAG {
@@ -89,7 +93,7 @@ type EncodeFn = Box<dyn FnOnce(Timestamp, Option<String>) -> Vec<u8> + Send + Sy
 
 /// A command of any command set that is about to be proposed.
 pub struct Proposal {
-    /// The oldest version of the directory's format that has the command.
+    /// The version of the directory's format that the command needs.
     pub format_version: u8,
     encode_fn: EncodeFn,
 }
@@ -103,7 +107,7 @@ impl Proposal {
 
 impl<C: DirectoryCommand> From<C> for Proposal {
     fn from(command: C) -> Self {
-        let version = command.min_format_version();
+        let version = command.required_format();
         Self {
             format_version: version,
             encode_fn: Box::new(move |time, caller| format::encode(&CommandEnvelope { time, command, caller })),

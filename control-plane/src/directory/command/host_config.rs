@@ -1,7 +1,6 @@
 //! The directory command that changes the configuration of hosts.
 
 use super::DirectoryCommand;
-use crate::directory::format::V13;
 use bulkhead_model::Timestamp;
 use serde::{Deserialize, Serialize};
 
@@ -16,10 +15,6 @@ pub struct ConfigureHosts {
 
 impl DirectoryCommand for ConfigureHosts {
     const TAG: Option<u32> = Some(73);
-
-    fn min_format_version(&self) -> u8 {
-        V13
-    }
 
     fn name(&self) -> String {
         "ConfigureHosts".into()

@@ -1,16 +1,14 @@
 //! Directory commands for hosts, which are the servers that have joined the fleet.
 
 use super::{DirectoryCommand, variant_name};
-use crate::directory::{
-    format::{V10, V12, V13},
-    record::hosts::{DesiredState, HostRecord, HostRole, MaintenanceState, WorkerRole},
-};
+use crate::directory::record::hosts::{DesiredState, HostRecord, HostRole, MaintenanceState, WorkerRole};
 use bulkhead_hosting::protocol::{HostRoles, NodeRef};
 use bulkhead_model::{Az, HostName, NodeId};
 use serde::{Deserialize, Serialize};
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum HostCommand {
+    /// Superseded by `InviteHostV12`.
     InviteHost {
         #[serde(rename = "digest")]
         invitation_digest: String,
@@ -19,7 +17,7 @@ pub enum HostCommand {
         #[serde(rename = "seconds")]
         lifetime_seconds: u64,
     },
-    /// Enrols a host and consumes its invitation. The same host may retry this.
+    /// Enrols a host and consumes its invitation. The same host may retry this. Superseded by `EnrolHostV12`.
     EnrolHost {
         #[serde(rename = "invitation")]
         invitation_digest: String,
@@ -30,6 +28,7 @@ pub enum HostCommand {
         name: HostName,
     },
     /// Places a node on a host, or changes the node's desired state. `None` deletes the entry of a removed node.
+    /// Superseded by `PlacementCommand`.
     PlaceNode {
         name: HostName,
         node: NodeRef,
@@ -91,21 +90,6 @@ pub enum HostCommand {
 
 impl DirectoryCommand for HostCommand {
     const TAG: Option<u32> = Some(60);
-
-    fn min_format_version(&self) -> u8 {
-        match self {
-            Self::InviteHost { .. }
-            | Self::EnrolHost { .. }
-            | Self::RemoveHost { .. }
-            | Self::PlaceNode { .. }
-            | Self::SetMaintenanceState { .. } => V10,
-            Self::InviteHostV12 { .. } | Self::EnrolHostV12 { .. } => V12,
-            Self::InviteReplacement { .. }
-            | Self::AddHostRole { .. }
-            | Self::RemoveHostRole { .. }
-            | Self::RevokeHost { .. } => V13,
-        }
-    }
 
     fn name(&self) -> String {
         variant_name(self).trim_end_matches("V12").into()

@@ -7,7 +7,6 @@
 
 pub use disaster::DisasterRecoveryCommand;
 
-use super::format::{V1, V2, V3, V4, V5, V6, V7, V8, V12};
 use super::record::{CertificateSummary, StoredResponse};
 use super::{legacy, reason::Reason};
 use bulkhead_api::{CellNode, CellState, OperationKind, OperationState, ReplaceStep, Role, SettingTarget};
@@ -15,6 +14,7 @@ use bulkhead_model::{
     AccessKeyId, AccountId, AccountLimits, CellId, ClaimId, NodeId, Timestamp,
     api::control_plane::{AccountState, Quota, ResourceAmounts},
     settings::SettingValue,
+    upgrade_floor::DIRECTORY_FORMAT_FLOOR,
 };
 use probes::ProbeResults;
 use serde::{Deserialize, Serialize};
@@ -434,72 +434,9 @@ pub struct PlaceAccount {
 impl DirectoryCommand for Command {
     const TAG: Option<u32> = None;
 
-    /// The format version that added the command.
-    fn min_format_version(&self) -> u8 {
-        match self {
-            Self::CreateAccount(_)
-            | Self::ActivateAccount { .. }
-            | Self::BeginDeleteAccount { .. }
-            | Self::RemoveAccountRecord { .. }
-            | Self::CreateKey { .. }
-            | Self::ActivateKey { .. }
-            | Self::BeginDeleteKey { .. }
-            | Self::RemoveKeyRecord { .. }
-            | Self::StampCell { .. }
-            | Self::SetCellNodes { .. }
-            | Self::SetCellState { .. }
-            | Self::ClaimBucket { .. }
-            | Self::CommitBucket { .. }
-            | Self::ReleaseBucket { .. }
-            | Self::ReplaceNode { .. }
-            | Self::AssignReplacementAddresses { .. }
-            | Self::AdvanceReplacement { .. }
-            | Self::FinishReplacement { .. }
-            | Self::SetLimits { .. }
-            | Self::ConfirmLimitsApplied { .. } => V1,
-            Self::RequestCell { .. }
-            | Self::ResumeCell { .. }
-            | Self::AdvanceCellState { .. }
-            | Self::CertifyCell { .. }
-            | Self::WaiveCertificate { .. }
-            | Self::DismantleCell { .. }
-            | Self::RemoveCellRecord { .. }
-            | Self::PlaceAccount(_)
-            | Self::SetQuota { .. }
-            | Self::SetAccountState { .. }
-            | Self::SetKeyDisabled { .. }
-            | Self::ConfirmSettingsApplied { .. }
-            | Self::BeginOperation { .. }
-            | Self::CreateToken { .. }
-            | Self::RevokeToken { .. }
-            | Self::BeginIdempotentRequest { .. }
-            | Self::FinishIdempotentRequest { .. } => V2,
-            Self::RecordOperationProgress { step, .. } => Reason::format_version(step.as_ref()).max(V2),
-            Self::SetSetting(_)
-            | Self::AdvanceSettingRollout { .. }
-            | Self::FinishSettingRollout { .. }
-            | Self::RollBackSetting { .. } => V3,
-            Self::StoreBlueprint { .. } => V4,
-            Self::PlaceAccountWithDefaultQuotas { .. } => V5,
-            Self::RestartReplacement { .. } => V6,
-            Self::Recover(RecoveryStep::ImportSnapshotRows { rows })
-                if rows.iter().any(recovery::ImportedRow::exceeds_format_11_size_limit) =>
-            {
-                V12
-            }
-            Self::Recover(_)
-            | Self::PlaceAccountWithReservation { .. }
-            | Self::SetLimitsWithoutReserving { .. }
-            | Self::SetQuotaWithoutReserving { .. }
-            | Self::SetReservation { .. }
-            | Self::SoftDeleteAccount { .. }
-            | Self::UndeleteAccount { .. }
-            | Self::PurgeDeletedAccount { .. }
-            | Self::WriteOffCell { .. }
-            | Self::WriteOffAccounts { .. }
-            | Self::WriteOffBuckets { .. } => V7,
-            Self::RecordAuditEntry { .. } | Self::RevokeInitialToken { .. } | Self::RecordProbeResults { .. } => V8,
-        }
+    fn required_format(&self) -> u8 {
+        let Self::RecordOperationProgress { step, .. } = self else { return DIRECTORY_FORMAT_FLOOR };
+        Reason::format_version(step.as_ref()).max(DIRECTORY_FORMAT_FLOOR)
     }
 
     /// Returns the command's name in the audit log. A variant that supersedes an older one is logged under the older

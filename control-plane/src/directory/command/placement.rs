@@ -1,10 +1,7 @@
 //! Directory commands that let several cells share hosts.
 
 use super::DirectoryCommand;
-use crate::directory::{
-    format::V13,
-    record::{hosts::DesiredState, placement::CellPurpose},
-};
+use crate::directory::record::{hosts::DesiredState, placement::CellPurpose};
 use bulkhead_hosting::{allocation::NodeAllocation, protocol::NodeRef};
 use bulkhead_model::{CellId, HostName, api::control_plane::ResourceAmounts};
 use serde::{Deserialize, Serialize};
@@ -20,10 +17,6 @@ pub enum PlacementCommand {
 
 impl DirectoryCommand for PlacementCommand {
     const TAG: Option<u32> = Some(71);
-
-    fn min_format_version(&self) -> u8 {
-        V13
-    }
 }
 
 /// Like `Command::RequestCell`, but also records the cell's purpose. Rejected if the cell exists with another purpose.
@@ -39,10 +32,6 @@ pub struct RequestCellForPurpose {
 
 impl DirectoryCommand for RequestCellForPurpose {
     const TAG: Option<u32> = Some(72);
-
-    fn min_format_version(&self) -> u8 {
-        V13
-    }
 
     fn name(&self) -> String {
         "RequestCell".into()

@@ -1,7 +1,6 @@
 //! Commands that set the fleet's identity and rebuild the directory from snapshots and cells. Their encodings must not
 //! change.
 
-use crate::limits::RECORD_BYTES_MAX_V11;
 use bulkhead_api::CellNode;
 use bulkhead_model::{
     AccessKeyId, AccountId, AccountLimits, CellId, ClaimId, Epoch, FleetId, NodeId, Timestamp,
@@ -66,12 +65,6 @@ pub struct ImportedRow {
     pub family: u8,
     pub key: Vec<u8>,
     pub value: Vec<u8>,
-}
-
-impl ImportedRow {
-    pub(super) fn exceeds_format_11_size_limit(&self) -> bool {
-        self.value.len() > RECORD_BYTES_MAX_V11
-    }
 }
 
 /// A cell as its own nodes describe it.

@@ -1,7 +1,7 @@
 //! The directory command that registers a standalone server.
 
 use super::DirectoryCommand;
-use crate::directory::{format::V13, record::hosts::HostRecord};
+use crate::directory::record::hosts::HostRecord;
 use bulkhead_api::CellNode;
 use bulkhead_model::{HostName, api::control_plane::ResourceAmounts};
 use serde::{Deserialize, Serialize};
@@ -32,10 +32,6 @@ pub struct StandaloneCell {
 
 impl DirectoryCommand for RegisterStandaloneServer {
     const TAG: Option<u32> = Some(74);
-
-    fn min_format_version(&self) -> u8 {
-        V13
-    }
 
     fn name(&self) -> String {
         "RegisterStandaloneServer".into()

@@ -1,10 +1,7 @@
 //! Directory commands for transfer workers. Their encodings must not change.
 
 use super::DirectoryCommand;
-use crate::directory::{
-    format::V12,
-    record::workers::{StalledReplication, WorkerRecord},
-};
+use crate::directory::record::workers::{StalledReplication, WorkerRecord};
 use serde::{Deserialize, Serialize};
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -22,8 +19,4 @@ pub enum WorkerCommand {
 
 impl DirectoryCommand for WorkerCommand {
     const TAG: Option<u32> = Some(66);
-
-    fn min_format_version(&self) -> u8 {
-        V12
-    }
 }

@@ -19,8 +19,8 @@ use super::{record::Invitation, rules};
 use crate::{
     directory::{
         change_set::{ApplyError, ApplyResult, ChangeSet},
-        command::{CommandResult, DirectoryCommand as _, Rejection, hosts::HostCommand},
-        format, keys, read,
+        command::{CommandResult, Rejection, hosts::HostCommand},
+        keys, read,
         record::{hosts::HostRecord, rollout::BuildRollout},
     },
     limits::hosts::{HOSTS_MAX, HOSTS_MAX_V10, INVITATION_RETENTION, INVITATIONS_MAX, INVITATIONS_MAX_V10},
@@ -43,10 +43,9 @@ pub fn apply_host_command(changes: &mut ChangeSet<'_>, command: HostCommand) -> 
         changes.put_rollout(&BuildRollout { version: rollout.version + 1, ..rollout });
     }
 
-    let (hosts_max, invitations_max) = match command.min_format_version() {
-        format::V10 => (HOSTS_MAX_V10, INVITATIONS_MAX_V10),
-        _ => (HOSTS_MAX, INVITATIONS_MAX),
-    };
+    let is_superseded = matches!(command, HostCommand::InviteHost { .. } | HostCommand::EnrolHost { .. });
+    let (hosts_max, invitations_max) =
+        if is_superseded { (HOSTS_MAX_V10, INVITATIONS_MAX_V10) } else { (HOSTS_MAX, INVITATIONS_MAX) };
 
     let worker = if let HostCommand::InviteHostV12 { worker, .. } = &command { worker.clone() } else { None };
     match command {

@@ -2,8 +2,8 @@
 //! directory's format.
 //!
 //! Each line of a `golden/*.txt` file holds a label and the hex bytes. Lines are added for new records, and never
-//! changed, so some labels are former names of types and variants. Values that directory format 1 can represent are
-//! still written in that format: see [`crate::directory::format`].
+//! changed, so some labels are former names of types and variants. Rows are still written in the oldest format that can
+//! represent them. Commands and outcomes are not, so such a line below the floor must only decode to its sample.
 
 use crate::directory::{
     command::{Command, CommandEnvelope, CommandOutcome, CommandResult, CreateAccount, DirectoryCommand, Rejection},
@@ -15,6 +15,7 @@ use bulkhead_model::{
     AccessKeyId, AccountId, AccountLimits, CellId, ClaimId, Epoch, NodeId, Timestamp,
     api::control_plane::AccountState,
     routing::{AccountRoute, NodeRoute, RoutingChange},
+    upgrade_floor::DIRECTORY_FORMAT_FLOOR,
 };
 use std::{fmt::Debug, net::SocketAddr};
 
@@ -159,16 +160,43 @@ fn routing_changes() -> Vec<(&'static str, RoutingChange)> {
     ]
 }
 
+struct SampleLine {
+    text: String,
+    /// [`reencode_old_value`] for the sample's type.
+    reencode: fn(&[u8]) -> Option<Vec<u8>>,
+}
+
+impl SampleLine {
+    /// Returns the sample's golden line as this build must write it.
+    fn expected_text(&self, golden_line: &str) -> String {
+        let (label, hex_bytes) = golden_line.rsplit_once(' ').expect("a label and bytes");
+        let bytes = hex::decode(hex_bytes).expect("hex digits");
+        format!("{label} {}", hex::encode((self.reencode)(&bytes).unwrap_or(bytes)))
+    }
+}
+
+/// Decodes and encodes a command or outcome whose format is below the floor. Returns `None` for other values.
+fn reencode_old_value<T: Record>(old_bytes: &[u8]) -> Option<Vec<u8>> {
+    let is_row = ![CommandEnvelope::<Command>::TYPE_NAME, CommandOutcome::TYPE_NAME].contains(&T::TYPE_NAME);
+    if is_row || old_bytes[0] >= DIRECTORY_FORMAT_FLOOR {
+        return None;
+    }
+
+    let bytes = encode(&decode::<T>(old_bytes).expect("old formats stay readable"));
+    assert!(bytes[0] <= DIRECTORY_FORMAT_FLOOR, "the floor's release must be able to read the value");
+    Some(bytes)
+}
+
 /// The lines of a golden file, built from sample values. Adding a sample encodes it and checks that it decodes to the
 /// same value.
 #[derive(Default)]
-struct GoldenLines(Vec<String>);
+struct GoldenLines(Vec<SampleLine>);
 
 impl GoldenLines {
     fn add<T: Record + PartialEq + Debug>(&mut self, name: &str, sample: &T) {
         let bytes = encode(sample);
         assert_eq!(decode::<T>(&bytes).as_ref().ok(), Some(sample), "{name}");
-        self.0.push(format!("{name} {}", hex::encode(bytes)));
+        self.0.push(SampleLine { text: format!("{name} {}", hex::encode(bytes)), reencode: reencode_old_value::<T> });
     }
 
     /// Adds a command with a fixed time and caller.
@@ -180,14 +208,12 @@ impl GoldenLines {
     }
 
     #[track_caller]
-    fn assert_format_version(&self, version: u8) {
-        let prefix = format!(" {version:02x}");
-        assert!(self.0.iter().all(|line| line.contains(&prefix)), "every sample is written in version {version}");
-    }
-
-    #[track_caller]
-    fn assert_matches(&self, expected: &str) {
-        assert_eq!(self.0, expected.lines().collect::<Vec<_>>(), "now:\n{}\n", self.0.join("\n"));
+    fn assert_matches(&self, golden_lines: &str) {
+        let actual: Vec<_> = self.0.iter().map(|sample| sample.text.as_str()).collect();
+        let expected: Vec<_> =
+            self.0.iter().zip(golden_lines.lines()).map(|(sample, line)| sample.expected_text(line)).collect();
+        assert_eq!(actual, expected, "now:\n{}\n", actual.join("\n"));
+        assert_eq!(actual.len(), golden_lines.lines().count(), "a golden line has no sample");
     }
 
     fn add_v1_records(&mut self) {

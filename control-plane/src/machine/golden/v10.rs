@@ -68,7 +68,6 @@ fn directory_format_10_encodings_match_release() {
     lines.add("Outcome.NoSuchHost", &CommandOutcome::Err(Rejection::NoSuchHost(name())));
     lines.add("Outcome.Host", &CommandOutcome::Err(Rejection::HostConflict { reason: "w".into() }));
     add_rollouts(&mut lines);
-    lines.assert_format_version(10);
     lines.assert_matches(include_str!("v10.txt"));
 }
 

@@ -221,6 +221,5 @@ fn directory_format_11_encodings_match_release() {
     let account = AccountId::new(AccountId::FIRST).expect("in range");
     add_standbys(&mut lines, account);
     add_backups(&mut lines, account);
-    lines.assert_format_version(11);
     lines.assert_matches(include_str!("v11.txt"));
 }

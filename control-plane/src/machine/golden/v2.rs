@@ -261,6 +261,5 @@ fn directory_format_2_encodings_match_release() {
         lines.add(&format!("Outcome.{name}"), &CommandOutcome::Err(rejection));
     }
 
-    lines.assert_format_version(2);
     lines.assert_matches(include_str!("v2.txt"));
 }

@@ -87,6 +87,5 @@ fn directory_format_3_encodings_match_release() {
         lines.add(&format!("Outcome.{name}"), &CommandOutcome::Err(rejection));
     }
 
-    lines.assert_format_version(3);
     lines.assert_matches(include_str!("v3.txt"));
 }

@@ -9,6 +9,5 @@ fn directory_format_4_encodings_match_release() {
     let mut lines = GoldenLines::default();
     lines.add("Blueprint", &BlueprintRecord { text: "t".into() });
     lines.add_command("KeepBlueprint", Command::StoreBlueprint { hash: "h".into(), text: "t".into() });
-    lines.assert_format_version(4);
     lines.assert_matches(include_str!("v4.txt"));
 }

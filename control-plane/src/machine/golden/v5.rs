@@ -17,6 +17,5 @@ fn directory_format_5_encodings_match_release() {
             default_quotas: vec![sample_quota()],
         },
     );
-    lines.assert_format_version(5);
     lines.assert_matches(include_str!("v5.txt"));
 }

@@ -8,6 +8,5 @@ use bulkhead_model::NodeId;
 fn directory_format_6_encodings_match_release() {
     let mut lines = GoldenLines::default();
     lines.add_command("RestartReplacement", Command::RestartReplacement { cell: sample_cell_id(), node: NodeId(4) });
-    lines.assert_format_version(6);
     lines.assert_matches(include_str!("v6.txt"));
 }

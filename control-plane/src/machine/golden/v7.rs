@@ -161,6 +161,5 @@ fn directory_format_7_encodings_match_release() {
 
     let rejection = Rejection::AccountNotDeleted { account: sample_account_id(), state: AccountState::Active };
     lines.add("Outcome.AccountNotDeleted", &CommandOutcome::Err(rejection));
-    lines.assert_format_version(7);
     lines.assert_matches(include_str!("v7.txt"));
 }

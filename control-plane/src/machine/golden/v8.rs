@@ -31,6 +31,5 @@ fn directory_format_8_encodings_match_release() {
         lines.add_command(name, command);
     }
 
-    lines.assert_format_version(8);
     lines.assert_matches(include_str!("v8.txt"));
 }

@@ -113,6 +113,5 @@ fn directory_format_9_encodings_match_release() {
     }
 
     lines.add("Outcome.CannotMove", &CommandOutcome::Err(Rejection::CannotMove { account, reason: "w".into() }));
-    lines.assert_format_version(9);
     lines.assert_matches(include_str!("v9.txt"));
 }

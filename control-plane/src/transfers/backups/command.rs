@@ -2,7 +2,7 @@
 
 use crate::directory::{
     command::{DirectoryCommand, placement::RequestCellForPurpose},
-    format::{V11, V12, V13, V14},
+    format::V14,
     record::backups::{TargetCheck, TargetChecker, TargetJob},
 };
 use bulkhead_api::{BackupPoint, BackupRestore, BackupScope, BackupTarget, RestoreOutcome};
@@ -105,18 +105,6 @@ pub enum BackupCommand {
 
 impl DirectoryCommand for BackupCommand {
     const TAG: Option<u32> = Some(63);
-
-    fn min_format_version(&self) -> u8 {
-        match self {
-            Self::ReserveBucketNames { .. }
-            | Self::BeginRestoreWithLocks(_)
-            | Self::BeginDrillInTemporaryCell { .. }
-            | Self::RecordTargetCheck { .. }
-            | Self::DeleteTargetCheck(_) => V13,
-            Self::MarkBackupUnusable { .. } | Self::PreserveLastDrill { .. } => V12,
-            _ => V11,
-        }
-    }
 }
 
 /// The commands of the jobs that maintain the backup target.
@@ -133,7 +121,7 @@ pub enum TargetJobCommand {
 impl DirectoryCommand for TargetJobCommand {
     const TAG: Option<u32> = Some(91);
 
-    fn min_format_version(&self) -> u8 {
+    fn required_format(&self) -> u8 {
         V14
     }
 }

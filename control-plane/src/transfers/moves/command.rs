@@ -1,7 +1,9 @@
 //! Directory commands for moves and drains. Their encoding is persisted in the Raft log, and must not change.
 
-use crate::directory::{command::DirectoryCommand, format::V9, legacy, reason::Reason, record::moves::CopyState};
-use bulkhead_model::{AccountId, CellId, Epoch, api::control_plane::ResourceAmounts};
+use crate::directory::{command::DirectoryCommand, legacy, reason::Reason, record::moves::CopyState};
+use bulkhead_model::{
+    AccountId, CellId, Epoch, api::control_plane::ResourceAmounts, upgrade_floor::DIRECTORY_FORMAT_FLOOR,
+};
 use bulkhead_transfer::MoveEvent;
 use serde::{Deserialize, Serialize};
 
@@ -67,15 +69,16 @@ pub enum MoveCommand {
     },
     /// Closes a cell and starts moving its accounts out.
     BeginDrain { cell: CellId },
-    /// Ends the drain of a cell that is empty or has been reopened.
+    /// Ends the drain of a cell that is empty or has been reopened. Superseded by
+    /// `DisasterRecoveryCommand::FinishDrain`.
     EndDrain { cell: CellId },
 }
 
 impl DirectoryCommand for MoveCommand {
     const TAG: Option<u32> = Some(59);
 
-    fn min_format_version(&self) -> u8 {
-        let Self::RecordCopyState { last_error, .. } = self else { return V9 };
-        Reason::format_version(last_error.as_ref()).max(V9)
+    fn required_format(&self) -> u8 {
+        let Self::RecordCopyState { last_error, .. } = self else { return DIRECTORY_FORMAT_FLOOR };
+        Reason::format_version(last_error.as_ref()).max(DIRECTORY_FORMAT_FLOOR)
     }
 }

@@ -2,7 +2,6 @@
 
 use crate::directory::{
     command::DirectoryCommand,
-    format::{V11, V12, V13},
     legacy,
     reason::Reason,
     record::{disaster_recovery::UnsentWritesState, moves::StandbyPhase},
@@ -11,6 +10,7 @@ use bulkhead_api::SyncPoint;
 use bulkhead_model::{
     AccountId, CellId, ClaimId, Epoch,
     api::control_plane::{ResourceAmounts, UnsentChange},
+    upgrade_floor::DIRECTORY_FORMAT_FLOOR,
 };
 use serde::{Deserialize, Serialize};
 
@@ -22,7 +22,7 @@ pub enum StandbyCommand {
         regions: Vec<String>,
     },
     /// Adds a standby. `observed_load` is the load measured in the standby's cell, and `stored_usage` is the number of
-    /// bytes and objects that the account stores. Safe to retry.
+    /// bytes and objects that the account stores. Safe to retry. Superseded by `AddStandbyWithoutFleetLimit`.
     AddStandby {
         account: AccountId,
         cell: CellId,
@@ -135,23 +135,8 @@ pub enum StandbyCommand {
 impl DirectoryCommand for StandbyCommand {
     const TAG: Option<u32> = Some(62);
 
-    fn min_format_version(&self) -> u8 {
-        if matches!(
-            self,
-            Self::RecordWriteRecovery { .. }
-                | Self::ReserveLostBucketName { .. }
-                | Self::AddStandbyOfWrittenOffAccount { .. }
-        ) {
-            V13
-        } else if matches!(
-            self,
-            Self::FailOverToCopy { .. } | Self::AddStandbyWithoutFleetLimit { .. } | Self::RecordSyncPoints { .. }
-        ) {
-            V12
-        } else if let Self::RecordStandbyState { last_error, .. } = self {
-            Reason::format_version(last_error.as_ref()).max(V11)
-        } else {
-            V11
-        }
+    fn required_format(&self) -> u8 {
+        let Self::RecordStandbyState { last_error, .. } = self else { return DIRECTORY_FORMAT_FLOOR };
+        Reason::format_version(last_error.as_ref()).max(DIRECTORY_FORMAT_FLOOR)
     }
 }
