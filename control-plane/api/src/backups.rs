@@ -42,6 +42,26 @@ pub struct BackupTarget {
     pub drill_cell: Option<CellId>,
 }
 
+impl BackupTarget {
+    /// Returns a target with the defaults of `bulkhead backup target`.
+    pub fn new(location: String, key_file: String) -> Self {
+        Self {
+            location,
+            key_file,
+            credentials_file: None,
+            ca_file: None,
+            signing_region: "us-east-1".into(),
+            region: None,
+            use_compliance_mode: false,
+            interval_hours: 24,
+            full_interval_days: 30,
+            keep_days: 30,
+            drill_interval_days: 7,
+            drill_cell: None,
+        }
+    }
+}
+
 /// A set of accounts to back up.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]

@@ -38,7 +38,7 @@ pub fn desired_target(
 ) -> Result<BackupTarget, CliError> {
     check_options(source, backups)?;
 
-    let mut target = current.cloned().unwrap_or_else(default_target);
+    let mut target = current.cloned().unwrap_or_else(|| BackupTarget::new(String::new(), String::new()));
     let is_bucket = backups.target.contains("://");
     if is_bucket {
         target.location.clone_from(&backups.target);
@@ -115,24 +115,6 @@ fn check_options(source: &Source, backups: &Backups) -> Result<(), CliError> {
         return Err(source.error(&["backups", "target"], "a directory takes no credentials, ca or compliance"));
     }
     Ok(())
-}
-
-/// The defaults of `bulkhead backup target`.
-fn default_target() -> BackupTarget {
-    BackupTarget {
-        location: String::new(),
-        key_file: String::new(),
-        credentials_file: None,
-        ca_file: None,
-        signing_region: "us-east-1".into(),
-        region: None,
-        use_compliance_mode: false,
-        interval_hours: 24,
-        full_interval_days: 30,
-        keep_days: 30,
-        drill_interval_days: 7,
-        drill_cell: None,
-    }
 }
 
 fn local_path(

@@ -7,7 +7,7 @@
 pub mod configuration;
 pub mod hold;
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;
 pub mod write_off;
 #[cfg(test)]
 mod write_off_tests;

@@ -3,7 +3,7 @@
 use super::{
     command::{BackupCommand, TargetJobCommand},
     controller::expiry::remove_expired_backups,
-    tests::fixture_with_backup_target,
+    tests::{account, fixture_with_backup_target},
 };
 use crate::{
     accounts::plan::restrictions,
@@ -11,11 +11,13 @@ use crate::{
         command::{Command, DisasterRecoveryCommand, RecoveryStep, recovery::ImportedAccount},
         read,
     },
+    machine::tests::key_id,
+    recovery::apply::tests::imported_account,
     testing::ControlPlaneFixture,
 };
 use bulkhead_api::BackupTarget;
 use bulkhead_model::{
-    AccountId, Epoch, FleetId, Timestamp,
+    Epoch, FleetId, Timestamp,
     restrictions::Restriction,
     tombstone::{DeletedResource, Tombstone},
 };
@@ -23,10 +25,6 @@ use bulkhead_worker::backups::repository::{BackupRepository, days};
 use std::{fs, path::Path, time::Duration};
 
 const CHAIN: &str = "0000000000001-00000000";
-
-fn account() -> AccountId {
-    AccountId::new(AccountId::FIRST).expect("in range")
-}
 
 /// An account with one chain in a target that keeps backups for 30 days.
 struct ExpiryFixture {
@@ -40,8 +38,7 @@ impl ExpiryFixture {
         fs::create_dir_all(Path::new(&repository.target.location).join(format!("{}/{CHAIN}", account())))
             .expect("writable");
 
-        let key = format!("BK{:018}", 0).parse().expect("20 characters");
-        fleet.propose(Command::ActivateAccount { account: account(), key }).await;
+        fleet.propose(Command::ActivateAccount { account: account(), key: key_id(0) }).await;
         Self { fleet, repository }
     }
 
@@ -97,21 +94,7 @@ async fn tombstone_without_record_of_the_purge_removes_no_backups() {
 #[tokio::test]
 async fn restore_ends_the_expiry() {
     let fixture = ExpiryFixture::purged().await;
-    let imported = ImportedAccount {
-        account: account(),
-        display_name: "team".into(),
-        email: "team@example.com".into(),
-        epoch: Epoch(1_002),
-        keys: Vec::new(),
-        limits: Default::default(),
-        limits_version: 0,
-        quota: Default::default(),
-        reserved: Default::default(),
-        suspended: false,
-        disabled_keys: Vec::new(),
-        settings_version: 0,
-    };
-
+    let imported = ImportedAccount { epoch: Epoch(1_002), keys: Vec::new(), ..imported_account(0) };
     let cell = "c1".parse().expect("a valid name");
     fixture.fleet.propose(Command::Recover(RecoveryStep::ImportAccounts { cell, accounts: vec![imported] })).await;
 

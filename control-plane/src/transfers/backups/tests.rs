@@ -2,12 +2,13 @@
 
 use super::{command::BackupCommand, controller::wait_until_backup_is_obsolete, plan::history::HistoryRecorder};
 use crate::{
-    directory::command::{Command, CreateAccount, DisasterRecoveryCommand, RecoveryStep},
+    directory::command::{Command, DisasterRecoveryCommand, RecoveryStep},
+    machine::tests::new_account,
     testing::ControlPlaneFixture,
 };
 use bulkhead_api::BackupTarget;
 use bulkhead_model::{
-    AccountId, AccountLimits, CellId, Epoch, FleetId,
+    AccountId, CellId, Epoch, FleetId,
     tombstone::{DeletedResource, Tombstone},
 };
 use bulkhead_worker::backups::repository::{BackupRepository, HistoryEvent};
@@ -16,7 +17,7 @@ use std::{fs, path::Path};
 
 const FLEET: FleetId = FleetId(1);
 
-fn account() -> AccountId {
+pub(super) fn account() -> AccountId {
     AccountId::new(AccountId::FIRST).expect("in range")
 }
 
@@ -26,20 +27,8 @@ pub async fn fixture_with_backup_target() -> (ControlPlaneFixture, BackupReposit
     let path = |name: &str| fixture.temp_dir.path().join(name).to_string_lossy().into_owned();
     fs::write(path("backup.key"), "0f".repeat(32)).expect("writable");
 
-    let target = BackupTarget {
-        location: path("backup-target"),
-        key_file: path("backup.key"),
-        credentials_file: None,
-        ca_file: None,
-        signing_region: "us-east-1".into(),
-        region: None,
-        use_compliance_mode: false,
-        interval_hours: 24,
-        full_interval_days: 30,
-        keep_days: 30,
-        drill_interval_days: 0,
-        drill_cell: None,
-    };
+    let target =
+        BackupTarget { drill_interval_days: 0, ..BackupTarget::new(path("backup-target"), path("backup.key")) };
 
     let mut repository = BackupRepository::create(target.clone(), &fixture.cx.env).await.expect("a usable target");
     repository
@@ -49,16 +38,7 @@ pub async fn fixture_with_backup_target() -> (ControlPlaneFixture, BackupReposit
 
     fixture.propose(Command::Recover(RecoveryStep::InitialiseFleet { fleet: FLEET })).await;
     fixture.propose(BackupCommand::SetBackupTarget(target)).await;
-    let create = CreateAccount {
-        account: account(),
-        display_name: "team".into(),
-        email: "team@example.com".into(),
-        candidates: vec!["c1".parse().expect("a valid name")],
-        key: format!("BK{:018}", 0).parse().expect("20 characters"),
-        limits: AccountLimits::default(),
-    };
-
-    fixture.propose(Command::CreateAccount(create)).await;
+    fixture.propose(Command::CreateAccount(new_account(0, &["c1"]))).await;
 
     (fixture, repository)
 }

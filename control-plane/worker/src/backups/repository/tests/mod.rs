@@ -71,20 +71,7 @@ impl BackupFixture {
         let path = |name: &str| dir.path().join(name).to_string_lossy().into_owned();
         std::fs::write(path("key"), "0f".repeat(32)).expect("writable");
 
-        let target = BackupTarget {
-            location: path("target"),
-            key_file: path("key"),
-            credentials_file: None,
-            ca_file: None,
-            signing_region: "us-east-1".into(),
-            region: None,
-            use_compliance_mode: false,
-            interval_hours: 24,
-            full_interval_days: 30,
-            keep_days: 30,
-            drill_interval_days: 0,
-            drill_cell: None,
-        };
+        let target = BackupTarget { drill_interval_days: 0, ..BackupTarget::new(path("target"), path("key")) };
 
         let node_address = serve(&env, cell::routes(Arc::clone(&cell))).await;
         let source = BackupSource {
