@@ -75,20 +75,8 @@ pub enum OperatorStopPolicy {
 
 impl From<ProcessRecord> for ProcessSpec {
     fn from(record: ProcessRecord) -> Self {
-        let ProcessRecord {
-            name,
-            role,
-            cell,
-            az,
-            node,
-            argv,
-            addresses,
-            log_file: log,
-            instance: _,
-            is_stopped_by_operator: _,
-            last_stopped_instance: _,
-        } = record;
-        Self { name, role, cell, az, node, argv, addresses, log_file: log }
+        let ProcessRecord { name, role, cell, az, node, argv, addresses, log_file, .. } = record;
+        Self { name, role, cell, az, node, argv, addresses, log_file }
     }
 }
 

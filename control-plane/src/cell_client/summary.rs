@@ -96,37 +96,38 @@ impl CellReport {
     }
 }
 
+impl NodeObservation {
+    fn with_only_status(node: NodeId, status: Result<NodeStatus, CellError>) -> Self {
+        Self {
+            node,
+            status,
+            load: None,
+            storage: None,
+            jobs: None,
+            endpoint: Ok(None),
+            replication_revision: None,
+            index_damage: None,
+            recovery: None,
+            request_counts: Vec::new(),
+            accounts_needing_action: None,
+        }
+    }
+}
+
 impl From<NodeSummary> for NodeObservation {
     fn from(summary: NodeSummary) -> Self {
-        let NodeSummary {
-            status,
-            load,
-            storage,
-            jobs,
-            endpoint,
-            replication_revision,
-            index_damage,
-            recovery,
-            requests: request_counts,
-            accounts_needing_action,
-        } = summary;
-
-        let load = Some(load);
-        let storage = Some(storage);
-        let jobs = Some(jobs);
-        let endpoint = Ok(Some(endpoint));
         Self {
-            node: status.node,
-            status: Ok(status),
-            load,
-            storage,
-            jobs,
-            endpoint,
-            replication_revision,
-            index_damage,
-            recovery,
-            request_counts,
-            accounts_needing_action: Some(accounts_needing_action),
+            node: summary.status.node,
+            status: Ok(summary.status),
+            load: Some(summary.load),
+            storage: Some(summary.storage),
+            jobs: Some(summary.jobs),
+            endpoint: Ok(Some(summary.endpoint)),
+            replication_revision: summary.replication_revision,
+            index_damage: summary.index_damage,
+            recovery: summary.recovery,
+            request_counts: summary.requests,
+            accounts_needing_action: Some(summary.accounts_needing_action),
         }
     }
 }
@@ -195,21 +196,7 @@ impl CellAdminClient {
         if permit.is_none() {
             let status = self.node_status(cell, node.admin).await;
             if status.is_err() {
-                let node = node.node;
-                let endpoint = Ok(None);
-                return NodeObservation {
-                    node,
-                    status,
-                    load: None,
-                    storage: None,
-                    jobs: None,
-                    endpoint,
-                    replication_revision: None,
-                    index_damage: None,
-                    recovery: None,
-                    request_counts: Vec::new(),
-                    accounts_needing_action: None,
-                };
+                return NodeObservation::with_only_status(node.node, status);
             }
 
             permit = Some(self.direct_call_permits.acquire().await.expect("the semaphore is never closed"));
@@ -229,18 +216,6 @@ impl CellAdminClient {
         let load = load.ok();
         let jobs = jobs.ok();
         let endpoint = endpoint.map(Some);
-        NodeObservation {
-            node: node.node,
-            status,
-            load,
-            storage,
-            jobs,
-            endpoint,
-            replication_revision: None,
-            index_damage: None,
-            recovery: None,
-            request_counts: Vec::new(),
-            accounts_needing_action: None,
-        }
+        NodeObservation { load, storage, jobs, endpoint, ..NodeObservation::with_only_status(node.node, status) }
     }
 }

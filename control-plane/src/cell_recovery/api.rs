@@ -7,6 +7,7 @@ use super::plan::{
 };
 use crate::{
     accounts::api::identities::record_audit_entry,
+    cells::api::read_cell_record,
     context::Context,
     directory::{command::Rejection, read, record::Cell, rules::cell},
     http::{
@@ -32,8 +33,7 @@ pub fn routes(routes: Routes) -> Routes {
 }
 
 async fn require_cell_in_service(cx: &Context, id: &CellId) -> Result<Cell, HttpError> {
-    let record =
-        read::cell(&cx.directory.linearizable_view().await?, id)?.ok_or_else(|| Rejection::NoSuchCell(id.clone()))?;
+    let record = read_cell_record(cx, id).await?;
     if !cell::should_run(&record.state) || cell::is_being_stamped(&record.state) {
         return Err(Rejection::CellNotActive { cell: id.clone(), state: cell::state_name(&record.state).into() }.into());
     }

@@ -1,6 +1,7 @@
 //! Account usage by hour, day and month.
 
 use crate::{
+    cells::api::read_cell_record,
     context::Context,
     directory::{command::Rejection, read},
     http::{
@@ -70,8 +71,7 @@ pub async fn get_cell_usage(
 ) -> ApiResult<UsageReport> {
     let now = cx.env.clock.wall_time();
     let request = query.to_request(now)?;
-    let record = read::cell(&cx.directory.linearizable_view().await?, &id)?;
-    record.ok_or_else(|| Rejection::NoSuchCell(id.clone()))?;
+    read_cell_record(&cx, &id).await?;
     let accounts =
         cx.cell_admin.call(&id, USAGE_HISTORY_PAGE.without_ids().with_query("after", query.after), &request).await?;
     Ok(Json(UsageReport { final_until: final_until(now), accounts }))

@@ -1,6 +1,6 @@
 //! Checks whether standbys, backups and restore drills are as recent as they should be. Performs no I/O.
 
-use super::DetectedProblem;
+use super::{DetectedProblem, warning};
 use crate::{
     directory::{
         record::{
@@ -12,24 +12,13 @@ use crate::{
     limits::{JOB_FAILURES_BEFORE_REPORT, OPERATION_STUCK_AFTER, standbys::STANDBY_OUT_OF_SYNC_REPORT_AFTER},
     transfers::backups::{record::BackupRecord, rules::target_problems},
 };
-use bulkhead_api::{
-    BackupRestore,
-    health::{ProblemKind, Severity},
-};
+use bulkhead_api::{BackupRestore, health::ProblemKind};
 use bulkhead_model::{AccountId, CellId, Timestamp, api::cell::JobStatus, text};
 use bulkhead_worker::backups::repository::days;
 use std::time::Duration;
 
 fn protection_warning(kind: ProblemKind, subject: String, description: String, remediation: &str) -> DetectedProblem {
-    let tenant_impact = "none, unless their cell is lost".into();
-    DetectedProblem {
-        severity: Severity::Warning,
-        kind,
-        subject,
-        description,
-        tenant_impact,
-        remediation: remediation.into(),
-    }
+    warning(kind, &subject, description, "none, unless their cell is lost", remediation)
 }
 
 /// Reports a standby that is not ready for a failover, or that is so far behind that a failover would lose many writes.
@@ -212,13 +201,10 @@ pub fn backup_target_problems(checks: &TargetChecks) -> Vec<DetectedProblem> {
 /// Reports repeated failures of `job`, which backs up the audit log, unless they are a known problem of the target.
 pub fn audit_backup_problem(job: &JobStatus, checks: &TargetChecks) -> Option<DetectedProblem> {
     let error = job.last_error.as_ref().filter(|_| job.consecutive_failures >= JOB_FAILURES_BEFORE_REPORT)?;
-    checks.0.iter().all(|check| check.error.is_none()).then(|| DetectedProblem {
-        severity: Severity::Warning,
-        kind: ProblemKind::JobFailing,
-        subject: "audit log".into(),
-        description: format!("it cannot be backed up: {}", error.reason),
-        tenant_impact: "none".into(),
-        remediation: "let the control plane write to the backup target".into(),
+    checks.0.iter().all(|check| check.error.is_none()).then(|| {
+        let description = format!("it cannot be backed up: {}", error.reason);
+        let remediation = "let the control plane write to the backup target";
+        warning(ProblemKind::JobFailing, "audit log", description, "none", remediation)
     })
 }
 
@@ -237,14 +223,8 @@ pub fn target_job_problem(job: TargetJob, error: &str) -> DetectedProblem {
         ),
     };
 
-    DetectedProblem {
-        severity: Severity::Warning,
-        kind: ProblemKind::JobFailing,
-        subject: subject.into(),
-        description: format!("{description}: {error}"),
-        tenant_impact: tenant_impact.into(),
-        remediation: "let the control plane read, write and delete files in the backup target".into(),
-    }
+    let remediation = "let the control plane read, write and delete files in the backup target";
+    warning(ProblemKind::JobFailing, subject, format!("{description}: {error}"), tenant_impact, remediation)
 }
 
 /// Reports that the latest restore drill (a test restore of a backup) failed, or that a successful drill is more than a

@@ -87,26 +87,14 @@ pub fn node_problems(
         });
     } else if !status.ready {
         let description = format!("not ready: waiting for {}", status.readiness_blockers.join(", "));
-        problems.push(warning(
-            ProblemKind::NodeNotReady,
-            &subject,
-            description,
-            NO_IMPACT_WHILE_OTHERS_RUN,
-            "wait; if this persists, check the node's log",
-        ));
+        problems.push(not_ready_problem(&subject, description));
     }
 
     let Some(storage) = &reports.storage else {
         // A node whose disk status is unknown does not count as healthy.
         if problems.is_empty() {
             let description = "running, but not reporting its disk status";
-            problems.push(warning(
-                ProblemKind::NodeNotReady,
-                &subject,
-                description,
-                NO_IMPACT_WHILE_OTHERS_RUN,
-                "wait; if this persists, check the node's log",
-            ));
+            problems.push(not_ready_problem(&subject, description));
         }
 
         return problems;
@@ -138,6 +126,11 @@ pub fn node_problems(
     }
 
     problems
+}
+
+fn not_ready_problem(subject: &str, description: impl Into<String>) -> DetectedProblem {
+    let remediation = "wait; if this persists, check the node's log";
+    warning(ProblemKind::NodeNotReady, subject, description, NO_IMPACT_WHILE_OTHERS_RUN, remediation)
 }
 
 /// Reports an expelled node that is running and still has its index.
@@ -220,18 +213,15 @@ mod tests {
 
     const NOW: Timestamp = Timestamp(1_772_323_200_000);
 
+    fn reports_with_only(status: Result<NodeStatus, String>) -> NodeReports {
+        let slow_disk_operations = Vec::new();
+        NodeReports { node: NodeId(2), status, storage: None, slow_disk_operations, jobs: None, write_recovery: None }
+    }
+
     #[test]
     fn unresponsive_node_is_reported_with_start_command() {
         let cell: CellId = "c1".parse().expect("a valid name");
-        let reports = NodeReports {
-            node: NodeId(2),
-            status: Err("refused".into()),
-            storage: None,
-            slow_disk_operations: Vec::new(),
-            jobs: None,
-            write_recovery: None,
-        };
-
+        let reports = reports_with_only(Err("refused".into()));
         let problems = node_problems(&cell, &reports, false, NOW);
         assert_eq!(problems.len(), 1);
         assert!(problems[0].remediation.contains("bulkhead node start c1-2"), "{problems:?}");
@@ -241,15 +231,7 @@ mod tests {
     fn node_without_disk_status_is_not_healthy() {
         let cell: CellId = "c1".parse().expect("a valid name");
         let status = crate::cells::rules::replacement::tests::node_status(2, 1, &[1, 2, 3], &[]);
-        let reports = NodeReports {
-            node: NodeId(2),
-            status: Ok(status),
-            storage: None,
-            slow_disk_operations: Vec::new(),
-            jobs: None,
-            write_recovery: None,
-        };
-
+        let reports = reports_with_only(Ok(status));
         let problems = node_problems(&cell, &reports, false, NOW);
         assert!(matches!(&problems[..], [problem] if problem.description.contains("its disk status")), "{problems:?}");
     }

@@ -9,6 +9,7 @@ use super::{
 };
 use crate::{
     accounts::api::identities::record_audit_entry,
+    cells::api::read_cell_record,
     context::Context,
     directory::{caller, command::Rejection, read},
     http::{
@@ -104,8 +105,7 @@ async fn overview(State(cx): State<Context>) -> ApiResult<BackupOverview> {
 
 async fn set_target(State(cx): State<Context>, JsonBody(target): JsonBody<BackupTarget>) -> ApiResult<BackupOverview> {
     if let Some(cell) = &target.drill_cell {
-        read::cell(&cx.directory.linearizable_view().await?, cell)?
-            .ok_or_else(|| Rejection::NoSuchCell(cell.clone()))?;
+        read_cell_record(&cx, cell).await?;
     }
 
     let mut repository = create_repository(&cx, target).await?;
