@@ -414,14 +414,13 @@ fn listen_error(address: SocketAddr) -> impl FnOnce(std::io::Error) -> StartErro
     move |reason| StartError::Listen { address, reason }
 }
 
-async fn open_replica(
+/// Returns the configuration of this node's replica of the directory.
+pub fn replica_config(
     config: &Config,
-    simulated: Option<&SimulatedDependencies>,
-    transport: &TransportSecurity,
-    env: &Env,
-) -> Result<Replica, StartError> {
-    let peer_token = config.peer_token_file.as_deref().map(Token::watch).transpose()?;
-    let replica_config = ReplicaConfig {
+    peer_token: Option<Token>,
+    transport_security: TransportSecurity,
+) -> ReplicaConfig {
+    ReplicaConfig {
         dir: config.data.join("directory"),
         node_id: config.node,
         az: config.az.clone(),
@@ -430,8 +429,18 @@ async fn open_replica(
         resources: Default::default(),
         checkpoint_log_bytes: DIRECTORY_CHECKPOINT_LOG_BYTES,
         peer_token,
-        transport_security: transport.clone(),
-    };
+        transport_security,
+    }
+}
+
+async fn open_replica(
+    config: &Config,
+    simulated: Option<&SimulatedDependencies>,
+    transport: &TransportSecurity,
+    env: &Env,
+) -> Result<Replica, StartError> {
+    let peer_token = config.peer_token_file.as_deref().map(Token::watch).transpose()?;
+    let replica_config = replica_config(config, peer_token, transport.clone());
 
     if let Some(SimulatedDependencies { disk, .. }) = simulated {
         let client = Client::new(replica_config.peer_token.as_ref(), transport.client_config());

@@ -108,6 +108,13 @@ pub struct AccountRollback {
     pub copy_complete_until: u64,
 }
 
+impl AccountRollback {
+    /// A rollback to a copy whose cell and age are not known.
+    pub fn to_unknown_copy(event_index: usize, account: usize) -> Self {
+        Self { event_index, account, target_cell: None, copy_complete_until: 0 }
+    }
+}
+
 #[derive(Default)]
 pub struct History {
     pub events: Vec<Event>,

@@ -228,12 +228,10 @@ pub async fn restore_cell(fleet: &Fleet, cell: CellNumber) {
 pub async fn restore(fleet: &Fleet, account: Option<usize>, selection: &str) -> CommandResult {
     let event_index = fleet.history().events.len();
     let candidates = (0..ACCOUNT_COUNT).filter(|candidate| account.is_none_or(|selected| selected == *candidate));
-    fleet.history_mut().rollbacks.extend(candidates.map(|account| AccountRollback {
-        event_index,
-        account,
-        target_cell: None,
-        copy_complete_until: 0,
-    }));
+    fleet
+        .history_mut()
+        .rollbacks
+        .extend(candidates.map(|account| AccountRollback::to_unknown_copy(event_index, account)));
 
     let command_result =
         fleet.run_cli_and_record("restore", account, format!("backup restore {selection} {WAIT_OPTION}")).await;

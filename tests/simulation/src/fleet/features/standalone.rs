@@ -22,13 +22,13 @@ use bulkhead_control_plane::{
         command::standalone::{RegisterStandaloneServer, StandaloneCell},
         record::hosts::{HostRecord, MaintenanceState},
     },
-    limits::{DIRECTORY_CACHE_BYTES, DIRECTORY_CHECKPOINT_LOG_BYTES},
     machine::DirectoryMachine,
+    node::replica_config,
     placement::plan::headroom::declared_capacity,
 };
 use bulkhead_hosting::files::to_toml;
 use bulkhead_model::{Blueprint, NodeId, api::cell::NodeStatus};
-use bulkhead_raft_store::{Replica, ReplicaConfig};
+use bulkhead_raft_store::Replica;
 use bulkhead_service::client::Client;
 use futures::future::join_all;
 use std::sync::Arc;
@@ -101,17 +101,7 @@ fn register(world: &SimulatedWorld, control_plane: HostId, node: CellNode) {
     let Program::ControlPlane(config, disk, _) = &world.hosts[&control_plane].program else {
         panic!("host {control_plane} does not run the control plane");
     };
-    let replica_config = ReplicaConfig {
-        dir: config.data.join("directory"),
-        node_id: config.node,
-        az: config.az.clone(),
-        peer_address: config.peer,
-        cache_bytes: DIRECTORY_CACHE_BYTES,
-        resources: Default::default(),
-        checkpoint_log_bytes: DIRECTORY_CHECKPOINT_LOG_BYTES,
-        peer_token: Some(token()),
-        transport_security: Default::default(),
-    };
+    let replica_config = replica_config(config, Some(token()), Default::default());
     let transport = SimTransport { host: control_plane, network: world.network.clone() };
     let client = Client::with_transport(Arc::new(transport), Some(&token()));
 

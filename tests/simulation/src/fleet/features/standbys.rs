@@ -183,12 +183,7 @@ async fn allow_all_regions(fleet: &Fleet, account: usize) {
 pub async fn fail_over(fleet: &Fleet, account: usize, options: &str) -> bool {
     let event_index = fleet.history().events.len();
     let copy_sync_times = fleet.history().copy_sync_times.clone();
-    fleet.history_mut().rollbacks.push(AccountRollback {
-        event_index,
-        account,
-        target_cell: None,
-        copy_complete_until: 0,
-    });
+    fleet.history_mut().rollbacks.push(AccountRollback::to_unknown_copy(event_index, account));
 
     let command_result = fleet
         .run_cli_and_record(

@@ -114,14 +114,7 @@ pub async fn fail_over_while_cut_off(fleet: &Fleet) {
         expect_unavailable(fleet, old_cell).await;
     };
 
-    run_with_outage(
-        fleet,
-        &format!("cell c{old_cell}"),
-        fleet.layout.initial_node_hosts(old_cell),
-        None,
-        while_cut_off,
-    )
-    .await;
+    run_with_cell_cut_off(fleet, old_cell, while_cut_off).await;
 }
 
 /// A cell restarts after its account has failed over to the copy that was kept from an earlier move. The control plane
@@ -141,14 +134,7 @@ pub async fn restart_old_cell_after_failover(fleet: &Fleet) {
         stop_hosts(fleet, fleet.layout.initial_node_hosts(old_cell), CrashKind::Kill).await;
     };
 
-    run_with_outage(
-        fleet,
-        &format!("cell c{old_cell}"),
-        fleet.layout.initial_node_hosts(old_cell),
-        None,
-        while_cut_off,
-    )
-    .await;
+    run_with_cell_cut_off(fleet, old_cell, while_cut_off).await;
     start_hosts(fleet, fleet.layout.initial_node_hosts(old_cell)).await;
     // From the moment the old cell restarts, every response must come from the cell that took over.
     for _ in 0..20 {
@@ -224,6 +210,10 @@ async fn wait_for_endpoints_and_pick_cells(fleet: &Fleet) -> (CellNumber, CellNu
         .expect("the endpoints of a new fleet work");
     let current_cell = fleet.current_cell(ACCOUNT).await;
     (current_cell, if current_cell > 2 { current_cell - 2 } else { current_cell + 2 })
+}
+
+async fn run_with_cell_cut_off(fleet: &Fleet, cell: CellNumber, action: impl Future<Output = ()>) {
+    run_with_outage(fleet, &format!("cell c{cell}"), fleet.layout.initial_node_hosts(cell), None, action).await;
 }
 
 async fn run_and_wait(fleet: &Fleet, kind: &'static str, command_line: String) {

@@ -77,12 +77,7 @@ pub async fn crash_during_backups_and_restores(fleet: &Fleet) {
     crash_at_each_call_kind(fleet, &["RestoreSigned", "WriteChunk"], async || {
         run_and_wait(fleet, "purge", format!("account delete {id} --purge --now --yes")).await;
         let event_index = fleet.history().events.len();
-        fleet.history_mut().rollbacks.push(AccountRollback {
-            event_index,
-            account: ACCOUNT,
-            target_cell: None,
-            copy_complete_until: 0,
-        });
+        fleet.history_mut().rollbacks.push(AccountRollback::to_unknown_copy(event_index, ACCOUNT));
 
         run_and_wait(fleet, "restore", format!("backup restore {id}")).await;
     })
