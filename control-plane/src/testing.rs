@@ -31,7 +31,7 @@ use crate::{
 use axum::{Router, body::Body};
 use bulkhead_api::{CellNode, CellState, certificate::SigningKey};
 use bulkhead_model::{
-    Blueprint, CellId, NodeId,
+    AccountId, Blueprint, CellId, NodeId,
     api::{
         cell::Member,
         control_plane::{FleetProcess, ResourceAmounts},
@@ -93,7 +93,7 @@ impl ControlPlaneFixture {
         let clock = env.clock.clone();
         std::fs::write(temp_dir.path().join("dev.toml"), BLUEPRINT).expect("writable");
 
-        let provisioner = provisioner(temp_dir.path(), &directory, &env);
+        let provisioner = provisioner(local_config(temp_dir.path()), temp_dir.path(), &directory, &env);
         let cell_admin =
             CellAdminClient::new(directory.clone(), provisioner.cell_tokens(), TransportSecurity::Plain, env.clone());
         let location = ControlPlaneLocation {
@@ -240,6 +240,22 @@ impl ControlPlaneFixture {
         self.api_router = build_api_router(&self.cx, &self.routing_publisher);
     }
 
+    /// Asks the API to create an account. `extra_fields` are added to the request, unless they are `Value::Null`.
+    pub async fn request_account(&self, name: &str, extra_fields: Value) -> (StatusCode, Value) {
+        self.call_api(Method::POST, "/v1/accounts", Some(account_request(name, extra_fields))).await
+    }
+
+    pub async fn create_account(&self, name: &str) -> AccountId {
+        self.create_account_with(name, Value::Null).await
+    }
+
+    /// Like [`Self::request_account`], but requires the request to succeed.
+    pub async fn create_account_with(&self, name: &str, extra_fields: Value) -> AccountId {
+        let (status, response) = self.request_account(name, extra_fields).await;
+        assert_eq!(status, StatusCode::CREATED, "{response}");
+        response["account_id"].as_str().expect("an id").parse().expect("an id")
+    }
+
     /// Calls the API with the admin token.
     pub async fn call_api(&self, method: Method, path: &str, body: Option<Value>) -> (StatusCode, Value) {
         self.call_api_as(Some(ADMIN_TOKEN), method, path, body).await
@@ -303,6 +319,14 @@ impl ControlPlaneFixture {
     }
 }
 
+/// The body of a request that creates the account `name`, with the email address `NAME@example.com`.
+pub fn account_request(name: &str, extra_fields: Value) -> Value {
+    let mut fields = extra_fields.as_object().cloned().unwrap_or_default();
+    fields.insert("name".into(), name.into());
+    fields.insert("email".into(), format!("{name}@example.com").into());
+    fields.into()
+}
+
 fn build_api_router(cx: &Context, routing_publisher: &Arc<RoutingPublisher>) -> Router {
     crate::server::build_api_router(cx.clone(), Arc::clone(routing_publisher), test_tokens(&cx.env))
 }
@@ -358,9 +382,8 @@ pub fn local_config(temp_dir: &std::path::Path) -> LocalConfig {
     }
 }
 
-/// Returns a provisioner whose binaries directory does not exist, so that every attempt to start a node fails.
-fn provisioner(temp_dir: &std::path::Path, directory: &Directory, env: &Env) -> Provisioner {
-    let config = local_config(temp_dir);
+/// Returns a local provisioner that keeps its secrets and blueprints in `temp_dir`.
+pub fn provisioner(config: LocalConfig, temp_dir: &std::path::Path, directory: &Directory, env: &Env) -> Provisioner {
     let rng = env.rng.clone();
     let machine_token_file = temp_dir.join("machine.token");
     let fleet_node_settings =

@@ -7,7 +7,7 @@ use crate::{
         format,
         keys::{self, PendingItem},
         read,
-        record::Cell,
+        record::{Cell, CertificateSummary},
     },
     limits::{ACCESS_KEYS_PER_ACCOUNT_MAX, BUCKET_CLAIMS_PER_ACCOUNT_MAX, ROUTING_CHANGES_KEPT},
 };
@@ -91,6 +91,24 @@ impl DirectoryFixture {
             to,
             progress_message: "n".into(),
         })
+    }
+
+    /// Records a certificate of a cell, as if it had passed verification.
+    pub fn certify(
+        &mut self,
+        cell: CellId,
+        blueprint_hash: &str,
+        build: &str,
+        expires_at: Timestamp,
+    ) -> CommandOutcome {
+        let certificate_summary = CertificateSummary {
+            blueprint_hash: blueprint_hash.into(),
+            build: build.into(),
+            digest: "d".into(),
+            issued_at: Timestamp(0),
+            expires_at,
+        };
+        self.apply(Command::CertifyCell { cell, certificate_summary, document: "{}".into() })
     }
 
     fn pending_items(&self) -> Vec<PendingItem> {

@@ -6,7 +6,7 @@
 use crate::{
     certification::verification::tests::{passing_statement, signed_document},
     context::dns::{DnsConfig, PublishedRouter},
-    testing::{ADMIN_TOKEN, BLUEPRINT, BUILD, ControlPlaneFixture, MACHINE_TOKEN},
+    testing::{ADMIN_TOKEN, BLUEPRINT, BUILD, ControlPlaneFixture, MACHINE_TOKEN, account_request},
 };
 use bulkhead_api::{CellState, ClosedBy, DnsName, DnsPage, certificate::CertificateStatement};
 use bulkhead_model::Blueprint;
@@ -14,20 +14,8 @@ use http::{Method, StatusCode};
 use serde_json::{Value, json};
 use std::time::Duration;
 
-fn account_body(name: &str, extra_fields: Value) -> Option<Value> {
-    let mut body = json!({ "name": name, "email": format!("{name}@example.com") });
-    if let (Some(fields), Value::Object(extra_fields)) = (body.as_object_mut(), extra_fields) {
-        fields.extend(extra_fields);
-    }
-    Some(body)
-}
-
 fn error_message(response: &Value) -> &str {
     response["message"].as_str().unwrap_or_default()
-}
-
-async fn create_account(fixture: &ControlPlaneFixture, name: &str, extra_fields: Value) -> (StatusCode, Value) {
-    fixture.call_api(Method::POST, "/v1/accounts", account_body(name, extra_fields)).await
 }
 
 #[tokio::test]
@@ -53,7 +41,8 @@ async fn roles_limit_access_and_revoked_token_has_none() {
     ];
 
     for (token, method, path, expected) in cases {
-        let body = account_body("ada", Value::Null).filter(|_| path == "/v1/accounts" && method == Method::POST);
+        let body =
+            Some(account_request("ada", Value::Null)).filter(|_| path == "/v1/accounts" && method == Method::POST);
         let (status, response) = fixture.call_api_as(Some(token.as_str()), method.clone(), path, body).await;
         assert_eq!(status, expected, "{method} {path}: {response}");
         if status == StatusCode::FORBIDDEN {
@@ -81,7 +70,7 @@ async fn audit_log_records_every_change_with_actor_and_no_secrets() {
         fixture.call_api(Method::POST, "/v1/tokens", Some(json!({ "name": "ci", "role": "operator" }))).await;
     let token = token["token"].as_str().expect("the response includes the token");
     let (_, created) =
-        fixture.call_api_as(Some(token), Method::POST, "/v1/accounts", account_body("ada", Value::Null)).await;
+        fixture.call_api_as(Some(token), Method::POST, "/v1/accounts", Some(account_request("ada", Value::Null))).await;
     let id = created["account_id"].as_str().expect("an id");
     let limits = Some(json!({ "write_requests": 7 }));
     fixture.call_api_as(Some(token), Method::PUT, &format!("/v1/accounts/{id}/limits"), limits).await;
@@ -127,7 +116,7 @@ async fn audit_log_records_every_change_with_actor_and_no_secrets() {
 async fn idempotent_write_runs_once_and_replays_response_without_secret() {
     let fixture = ControlPlaneFixture::start().await;
     let send = async |key: &str, name: &str| {
-        let body = account_body(name, Value::Null);
+        let body = Some(account_request(name, Value::Null));
         fixture
             .call_api_with_headers(ADMIN_TOKEN, &[("idempotency-key", key)], Method::POST, "/v1/accounts", body)
             .await
@@ -155,7 +144,7 @@ async fn idempotent_write_runs_once_and_replays_response_without_secret() {
 async fn unexecuted_request_can_be_retried_with_same_idempotency_key() {
     let fixture = ControlPlaneFixture::start().await;
     let send = async || {
-        let body = account_body("ada", Value::Null);
+        let body = Some(account_request("ada", Value::Null));
         fixture
             .call_api_with_headers(ADMIN_TOKEN, &[("idempotency-key", "k1")], Method::POST, "/v1/accounts", body)
             .await
@@ -229,7 +218,7 @@ async fn cell_with_invalid_certificate_rejects_accounts_with_reason() {
         fixture.advance_clock(Duration::from_secs(2));
         fixture.cx.cell_monitor.observe(&fixture.cx.cell_admin, &cell, &fixture.cell_record("c1")).await;
 
-        let (status, response) = create_account(&fixture, "ada", Value::Null).await;
+        let (status, response) = fixture.request_account("ada", Value::Null).await;
         assert_eq!((status, &response["code"]), (StatusCode::SERVICE_UNAVAILABLE, &json!("no_room")), "{response}");
         assert!(error_message(&response).contains(reason), "{response}");
 
@@ -243,7 +232,7 @@ async fn cell_with_invalid_certificate_rejects_accounts_with_reason() {
     let valid_document: Value = serde_json::from_str(&signed_document(valid_statement())).expect("JSON");
     let (status, response) = fixture.call_api(Method::PUT, "/v1/cells/c1/certificate", Some(valid_document)).await;
     assert_eq!((status, &response["refuses"]), (StatusCode::OK, &Value::Null), "{response}");
-    assert_eq!(create_account(&fixture, "ada", Value::Null).await.0, StatusCode::CREATED);
+    assert_eq!(fixture.request_account("ada", Value::Null).await.0, StatusCode::CREATED);
 }
 
 #[tokio::test]
@@ -287,7 +276,7 @@ async fn next_cell_uses_blueprint_of_existing_cells_even_if_file_changed() {
 async fn placement_respects_constraints_and_records_reasons() {
     let fixture = ControlPlaneFixture::start().await;
     fixture.add_cell("c2", "eu-west", 100).await;
-    let (status, eu_account) = create_account(&fixture, "eu", json!({ "regions": ["eu-west"], "apart": "bank" })).await;
+    let (status, eu_account) = fixture.request_account("eu", json!({ "regions": ["eu-west"], "apart": "bank" })).await;
     assert_eq!((status, &eu_account["cell"]), (StatusCode::CREATED, &json!("c2")));
 
     let path = format!("/v1/accounts/{}/explain", eu_account["account_id"].as_str().expect("an id"));
@@ -295,16 +284,16 @@ async fn placement_respects_constraints_and_records_reasons() {
     assert_eq!(explanation["placed"]["considered"][0]["cell"], "c2", "{explanation}");
     assert_eq!(explanation["placed"]["left_out"], json!([["c1", "it is in us-east-1"]]));
 
-    let (status, response) = create_account(&fixture, "eu2", json!({ "regions": ["eu-west"], "apart": "bank" })).await;
+    let (status, response) = fixture.request_account("eu2", json!({ "regions": ["eu-west"], "apart": "bank" })).await;
     assert_eq!(status, StatusCode::SERVICE_UNAVAILABLE);
     assert!(
         error_message(&response).contains("c2: it already has an account in anti-affinity group bank"),
         "{response}"
     );
 
-    let (_, us_account) = create_account(&fixture, "us", json!({ "apart": "bank" })).await;
+    let (_, us_account) = fixture.request_account("us", json!({ "apart": "bank" })).await;
     assert_eq!(us_account["cell"], "c1", "{us_account}");
-    let (status, response) = create_account(&fixture, "big", json!({ "quota": { "bytes": 1_u64 << 40 } })).await;
+    let (status, response) = fixture.request_account("big", json!({ "quota": { "bytes": 1_u64 << 40 } })).await;
     assert_eq!(status, StatusCode::SERVICE_UNAVAILABLE);
     assert!(error_message(&response).contains("1.0 TiB requested"), "{response}");
 
@@ -312,7 +301,7 @@ async fn placement_respects_constraints_and_records_reasons() {
     let path = format!("/v1/accounts/{}", eu_account["account_id"].as_str().expect("an id"));
     assert_eq!(fixture.call_api(Method::DELETE, &path, None).await.0, StatusCode::NO_CONTENT);
     assert_eq!(
-        create_account(&fixture, "eu2", json!({ "regions": ["eu-west"], "apart": "bank" })).await.0,
+        fixture.request_account("eu2", json!({ "regions": ["eu-west"], "apart": "bank" })).await.0,
         StatusCode::CREATED
     );
 }
@@ -333,7 +322,7 @@ async fn new_account_gets_default_quota_without_reservation() {
 
     for (index, (extra_fields, (bytes, objects), reserved_bytes)) in cases.into_iter().enumerate() {
         let reserved_before = fixture.cell_record("c1").reserved.bytes;
-        let (status, created) = create_account(&fixture, &format!("a{index}"), extra_fields).await;
+        let (status, created) = fixture.request_account(&format!("a{index}"), extra_fields).await;
         assert_eq!(status, StatusCode::CREATED, "{created}");
 
         let quota = json!({ "bytes": bytes, "objects": objects, "buckets": null });
@@ -352,14 +341,14 @@ async fn new_account_gets_default_quota_without_reservation() {
     }
 
     let (status, response) =
-        create_account(&fixture, "b", json!({ "quota": { "bytes": 7 }, "unlimited": ["bytes"] })).await;
+        fixture.request_account("b", json!({ "quota": { "bytes": 7 }, "unlimited": ["bytes"] })).await;
     assert_eq!(status, StatusCode::BAD_REQUEST, "{response}");
 }
 
 #[tokio::test]
 async fn limit_changes_reserve_nothing_and_lower_quota_shrinks_reservation() {
     let fixture = ControlPlaneFixture::start().await;
-    let (_, created) = create_account(&fixture, "ada", json!({ "quota": { "bytes": 1_000 } })).await;
+    let (_, created) = fixture.request_account("ada", json!({ "quota": { "bytes": 1_000 } })).await;
     let path = format!("/v1/accounts/{}", created["account_id"].as_str().expect("an id"));
     for (setting, value, expected_reserved_bytes) in [
         ("limits", json!({ "write_requests": 7 }), 1_000),
@@ -381,7 +370,7 @@ async fn limit_changes_reserve_nothing_and_lower_quota_shrinks_reservation() {
 #[tokio::test]
 async fn account_settings_reach_cell_and_missed_ones_are_redelivered() {
     let fixture = ControlPlaneFixture::start().await;
-    let (_, created) = create_account(&fixture, "ada", json!({ "quota": { "bytes": 1000 } })).await;
+    let (_, created) = fixture.request_account("ada", json!({ "quota": { "bytes": 1000 } })).await;
     let id = created["account_id"].as_str().expect("an id");
     let key = created["access_key_id"].as_str().expect("a key");
     let account = id.parse().expect("an id");
@@ -433,7 +422,7 @@ async fn account_settings_reach_cell_and_missed_ones_are_redelivered() {
 #[tokio::test]
 async fn only_cell_without_accounts_can_be_retired() {
     let fixture = ControlPlaneFixture::start().await;
-    let (_, created) = create_account(&fixture, "ada", Value::Null).await;
+    let (_, created) = fixture.request_account("ada", Value::Null).await;
     let post_cell_action =
         async |path: &str| fixture.call_api(Method::POST, &format!("/v1/cells/c1/{path}"), None).await;
     assert_eq!(
@@ -461,7 +450,7 @@ async fn only_cell_without_accounts_can_be_retired() {
     assert_eq!(post_cell_action("drain").await.1["state"], "draining");
 
     let (_, routing_table) = fixture.call_api(Method::GET, "/v1/routing", None).await;
-    assert_eq!(create_account(&fixture, "bob", Value::Null).await.0, StatusCode::SERVICE_UNAVAILABLE);
+    assert_eq!(fixture.request_account("bob", Value::Null).await.0, StatusCode::SERVICE_UNAVAILABLE);
     let (status, operation) = post_cell_action("retire").await;
     assert_eq!((status, &operation["kind"]), (StatusCode::ACCEPTED, &json!("dismantle_cell")), "{routing_table}");
 }
@@ -488,7 +477,7 @@ async fn each_account_has_dns_name_for_its_subset_of_routers() {
     fixture.enable_dns(dns.clone());
     let mut accounts = Vec::new();
     for name in ["ada", "bob"] {
-        let (_, created) = create_account(&fixture, name, Value::Null).await;
+        let (_, created) = fixture.request_account(name, Value::Null).await;
         accounts.push(created["account_id"].as_str().expect("an id").parse().expect("an id"));
     }
 
@@ -532,12 +521,12 @@ async fn releasing_bucket_name_requires_admin_or_machine_token() {
 async fn excessive_reservation_is_rejected_with_allowed_maximum() {
     const GIB: u64 = 1 << 30;
     let fixture = ControlPlaneFixture::start().await;
-    let (status, response) = create_account(&fixture, "eve", json!({ "quota": { "bytes": 11 * GIB } })).await;
+    let (status, response) = fixture.request_account("eve", json!({ "quota": { "bytes": 11 * GIB } })).await;
     assert_eq!(status, StatusCode::SERVICE_UNAVAILABLE, "{response}");
     assert!(error_message(&response).contains("one account can reserve at most 10.0 GiB"), "{response}");
 
-    let (_, ada) = create_account(&fixture, "ada", json!({ "quota": { "bytes": 10 * GIB } })).await;
-    let (_, bob) = create_account(&fixture, "bob", json!({ "unlimited": ["bytes"] })).await;
+    let (_, ada) = fixture.request_account("ada", json!({ "quota": { "bytes": 10 * GIB } })).await;
+    let (_, bob) = fixture.request_account("bob", json!({ "unlimited": ["bytes"] })).await;
     let put_setting = async |account: &Value, setting: &str, value: Value| {
         let path = format!("/v1/accounts/{}/{setting}", account["account_id"].as_str().expect("an id"));
         fixture.call_api(Method::PUT, &path, Some(value)).await
@@ -566,7 +555,7 @@ async fn excessive_reservation_is_rejected_with_allowed_maximum() {
 #[tokio::test]
 async fn oversized_quota_is_rejected_and_reserves_nothing() {
     let fixture = ControlPlaneFixture::start().await;
-    let (_, created) = create_account(&fixture, "ada", Value::Null).await;
+    let (_, created) = fixture.request_account("ada", Value::Null).await;
     let path = format!("/v1/accounts/{}/quota", created["account_id"].as_str().expect("an id"));
     let reserved_before = fixture.cell_record("c1").reserved;
     let (status, response) = fixture.call_api(Method::PUT, &path, Some(json!({ "bytes": u64::MAX }))).await;

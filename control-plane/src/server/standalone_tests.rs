@@ -9,13 +9,14 @@ use crate::{
         read,
         rules::standalone::NOT_REQUESTED_REASON,
     },
+    machine::tests::cell_id,
     placement::{controller::HeadroomController, plan::headroom::declared_capacity},
     testing::{ADMIN_TOKEN, ControlPlaneFixture, cell::empty_account_status},
     transfers::moves::plan::plan_move,
 };
 use bulkhead_api::{CellState, ClosedBy};
 use bulkhead_hosting::files::to_toml;
-use bulkhead_model::{AccountId, Blueprint, CellId, Epoch, NodeId, api::cell::CellUsage};
+use bulkhead_model::{AccountId, Blueprint, Epoch, NodeId, api::cell::CellUsage};
 use bulkhead_transfer::{
     AccountPresence,
     call::{self, Call, TransferFailure},
@@ -23,10 +24,6 @@ use bulkhead_transfer::{
 use bytes::Bytes;
 use http::{Method, StatusCode};
 use serde_json::{Value, json};
-
-fn cell_id(name: &str) -> CellId {
-    name.parse().expect("a valid name")
-}
 
 /// Starts a fleet with the ordinary cell `c1`, and adds a standalone cell as a recovery of the directory would.
 async fn start_with_both_cells() -> ControlPlaneFixture {
@@ -58,11 +55,6 @@ async fn start_with_only_standalone_cell() -> ControlPlaneFixture {
     fixture.set_cell_state("c1", CellState::Draining).await;
     fixture.propose(Command::DismantleCell { cell: cell_id("c1"), delete_record: false }).await;
     fixture
-}
-
-async fn create_account(fixture: &ControlPlaneFixture, name: &str, quota: Value) -> (StatusCode, Value) {
-    let body = json!({ "name": name, "email": format!("{name}@example.com"), "quota": quota });
-    fixture.call_api(Method::POST, "/v1/accounts", Some(body)).await
 }
 
 #[tokio::test]
@@ -128,7 +120,7 @@ async fn full_standalone_cell_accepts_accounts_and_causes_no_stamping() {
     assert_eq!(read::cells(&cx.directory.local_view()).expect("readable").len(), 2);
 
     for (name, quota_objects) in [("unlimited", Value::Null), ("large", json!(objects))] {
-        let (status, account) = create_account(&fixture, name, json!({ "objects": quota_objects })).await;
+        let (status, account) = fixture.request_account(name, json!({ "quota": { "objects": quota_objects } })).await;
         assert_eq!((status, &account["cell"]), (StatusCode::CREATED, &json!("standalone")), "{account}");
         assert_eq!((&account["quota"]["bytes"], &account["quota"]["objects"]), (&Value::Null, &quota_objects));
     }
@@ -145,11 +137,11 @@ fn respond_with_empty_account(_: &Call) -> Bytes {
 #[tokio::test]
 async fn standalone_cell_is_used_only_on_request_once_an_ordinary_cell_exists() {
     let fixture = start_with_both_cells().await;
-    let (_, account) = create_account(&fixture, "ada", json!({})).await;
+    let (_, account) = fixture.request_account("ada", json!({ "quota": {} })).await;
     assert_eq!(account["cell"], "c1", "{account}");
 
     fixture.set_cell_state("c1", CellState::Closed { by: ClosedBy::Operator }).await;
-    let (status, response) = create_account(&fixture, "bob", json!({})).await;
+    let (status, response) = fixture.request_account("bob", json!({ "quota": {} })).await;
     assert_eq!(status, StatusCode::SERVICE_UNAVAILABLE, "{response}");
 
     fixture.fake_cell.lock().transfer_handler = Some(respond_with_empty_account);

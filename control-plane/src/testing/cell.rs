@@ -27,7 +27,7 @@ use bulkhead_model::{
 };
 use bulkhead_transfer::{
     AccountPresence,
-    call::{self, AccountStatus, Call},
+    call::{self, AccountStatus, Call, TransferFailure},
     endpoints::PUBLIC_KEY,
     ticket::PublicKey,
 };
@@ -285,6 +285,11 @@ pub fn ready_node_status(cell: CellId, node: NodeId, az: Az) -> NodeStatus {
         region: None,
         s3_address: None,
     }
+}
+
+/// Encodes the successful response to a transfer call.
+pub fn ok_response(response: impl serde::Serialize) -> Bytes {
+    call::encode(&Ok::<_, TransferFailure>(response))
 }
 
 pub fn empty_account_status(presence: AccountPresence) -> AccountStatus {

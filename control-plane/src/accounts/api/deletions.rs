@@ -87,9 +87,7 @@ mod tests {
     async fn fixture_with_account() -> (ControlPlaneFixture, AccountId) {
         let mut fixture = ControlPlaneFixture::start().await;
         fixture.allow_undelete_for_a_week();
-        let body = json!({ "name": "Ada", "email": "ada@example.com" });
-        let (_, response) = fixture.call_api(Method::POST, "/v1/accounts", Some(body)).await;
-        let account = response["account_id"].as_str().and_then(|id| id.parse().ok()).expect("an id");
+        let account = fixture.create_account("ada").await;
         (fixture, account)
     }
 

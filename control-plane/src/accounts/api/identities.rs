@@ -189,16 +189,10 @@ mod tests {
     use http::Method;
     use serde_json::json;
 
-    async fn create_account_and_get_path(fixture: &ControlPlaneFixture) -> String {
-        let body = json!({ "name": "Ada", "email": "ada@example.com" });
-        let (_, response) = fixture.call_api(Method::POST, "/v1/accounts", Some(body)).await;
-        format!("/v1/accounts/{}", response["account_id"].as_str().expect("an id"))
-    }
-
     #[tokio::test]
     async fn user_changes_reach_the_cell_and_secret_is_returned_only_once() {
         let fixture = ControlPlaneFixture::start().await;
-        let users_path = format!("{}/users", create_account_and_get_path(&fixture).await);
+        let users_path = format!("/v1/accounts/{}/users", fixture.create_account("ada").await);
         let user = User {
             name: "a@b".into(),
             arn: "arn".into(),
@@ -286,7 +280,7 @@ mod tests {
     #[tokio::test]
     async fn explain_access_reaches_the_cell_and_forwards_its_errors() {
         let fixture = ControlPlaneFixture::start().await;
-        let path = format!("{}/access", create_account_and_get_path(&fixture).await);
+        let path = format!("/v1/accounts/{}/access", fixture.create_account("ada").await);
         let request = ExplainAccess {
             requester: Requester::User("bob".into()),
             action: "s3:GetObject".into(),

@@ -10,10 +10,11 @@ use crate::{
         read,
     },
     limits::{CREATION_TIMEOUT, PENDING_CLAIM_TIMEOUT},
+    machine::tests::{key_id, new_account},
     testing::ControlPlaneFixture,
 };
 use bulkhead_model::{
-    AccessKeyId, AccountId, AccountLimits, ClaimId, Epoch,
+    AccountId, AccountLimits, ClaimId, Epoch,
     api::control_plane::AccountState,
     tombstone::{DeletedResource, Tombstone},
 };
@@ -26,26 +27,14 @@ fn account() -> AccountId {
     AccountId::new(AccountId::FIRST).expect("in range")
 }
 
-fn key(n: u64) -> AccessKeyId {
-    format!("BK{n:018}").parse().expect("20 characters")
-}
-
 async fn reserve_account(fixture: &ControlPlaneFixture) {
-    let command = CreateAccount {
-        account: account(),
-        display_name: "Ada".into(),
-        email: "ada@example.com".into(),
-        candidates: vec!["c1".parse().expect("a valid cell name")],
-        key: key(1),
-        limits: AccountLimits::default(),
-    };
-
+    let command = CreateAccount { account: account(), ..new_account(1, &["c1"]) };
     fixture.propose(Command::CreateAccount(command)).await;
 }
 
 async fn create_active_account(fixture: &ControlPlaneFixture) {
     reserve_account(fixture).await;
-    fixture.propose(Command::ActivateAccount { account: account(), key: key(1) }).await;
+    fixture.propose(Command::ActivateAccount { account: account(), key: key_id(1) }).await;
 }
 
 async fn run_account_controller(fixture: &ControlPlaneFixture) {
@@ -74,7 +63,7 @@ async fn interrupted_creation_is_undone_only_after_creation_timeout() {
             fixture.fake_cell.lock().accounts.insert(account());
         }
         if completed_cell_writes >= 2 {
-            fixture.fake_cell.lock().keys.insert(key(1), "s".repeat(40));
+            fixture.fake_cell.lock().keys.insert(key_id(1), "s".repeat(40));
         }
 
         fixture.advance_clock(CREATION_TIMEOUT - SECOND);
@@ -108,19 +97,19 @@ async fn interrupted_deletion_finishes_once_cell_accepts_calls_again() {
 async fn interrupted_key_creation_or_deletion_removes_key_everywhere() {
     let fixture = ControlPlaneFixture::start().await;
     create_active_account(&fixture).await;
-    fixture.fake_cell.lock().keys.extend([(key(2), "s".repeat(40)), (key(3), "s".repeat(40))]);
+    fixture.fake_cell.lock().keys.extend([(key_id(2), "s".repeat(40)), (key_id(3), "s".repeat(40))]);
     for n in [2, 3] {
-        fixture.propose(Command::CreateKey { account: account(), key: key(n) }).await;
+        fixture.propose(Command::CreateKey { account: account(), key: key_id(n) }).await;
     }
 
-    fixture.propose(Command::ActivateKey { key: key(3) }).await;
-    fixture.propose(Command::BeginDeleteKey { account: account(), key: key(3) }).await;
+    fixture.propose(Command::ActivateKey { key: key_id(3) }).await;
+    fixture.propose(Command::BeginDeleteKey { account: account(), key: key_id(3) }).await;
     fixture.advance_clock(CREATION_TIMEOUT);
     run_account_controller(&fixture).await;
     assert!(fixture.fake_cell.lock().keys.is_empty() && pending_items(&fixture).is_empty());
 
     let record = read::account(&fixture.cx.directory.local_view(), account()).expect("readable").expect("active");
-    assert_eq!(record.keys, [key(1)]);
+    assert_eq!(record.keys, [key_id(1)]);
 }
 
 #[tokio::test]

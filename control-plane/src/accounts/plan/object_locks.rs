@@ -55,7 +55,6 @@ mod tests {
     use crate::testing::ControlPlaneFixture;
     use bulkhead_model::Timestamp;
     use http::{Method, StatusCode};
-    use serde_json::json;
 
     const RETAIN_UNTIL: Timestamp = Timestamp(1_800_000_000_000);
 
@@ -83,9 +82,7 @@ mod tests {
     #[tokio::test]
     async fn purge_of_account_with_locked_data_is_rejected_without_changes() {
         let fixture = ControlPlaneFixture::start().await;
-        let body = json!({ "name": "Ada", "email": "ada@example.com" });
-        let (_, response) = fixture.call_api(Method::POST, "/v1/accounts", Some(body)).await;
-        let account_path = format!("/v1/accounts/{}", response["account_id"].as_str().expect("an id"));
+        let account_path = format!("/v1/accounts/{}", fixture.create_account("ada").await);
         let purge = async || fixture.call_api(Method::POST, &format!("{account_path}/purge"), None).await;
         fixture.fake_cell.lock().locks.compliance_until = Some(RETAIN_UNTIL);
 
@@ -104,9 +101,7 @@ mod tests {
     #[tokio::test]
     async fn cell_that_rejects_account_deletion_cannot_be_removed() {
         let fixture = ControlPlaneFixture::start().await;
-        let body = json!({ "name": "Ada", "email": "ada@example.com" });
-        let (_, response) = fixture.call_api(Method::POST, "/v1/accounts", Some(body)).await;
-        let account_path = format!("/v1/accounts/{}", response["account_id"].as_str().expect("an id"));
+        let account_path = format!("/v1/accounts/{}", fixture.create_account("ada").await);
 
         // Simulate a cell that refuses to delete the account, as it does if it has a bucket that the directory has not
         // recorded.

@@ -56,22 +56,19 @@ impl BucketRecord {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    fn account(n: u64) -> AccountId {
-        AccountId::new(AccountId::FIRST + n).expect("in range")
-    }
+    use crate::machine::tests::account_id;
 
     #[test]
     fn name_is_granted_once_and_reclaim_returns_the_same_claim() {
-        let holder = Some(ClaimHolder { account: account(1), claim: ClaimId(7) });
-        assert_eq!(evaluate_claim(None, account(1)), ClaimDecision::Granted);
-        assert_eq!(evaluate_claim(holder, account(1)), ClaimDecision::AlreadyOwned(ClaimId(7)));
-        assert_eq!(evaluate_claim(holder, account(2)), ClaimDecision::Taken);
+        let holder = Some(ClaimHolder { account: account_id(1), claim: ClaimId(7) });
+        assert_eq!(evaluate_claim(None, account_id(1)), ClaimDecision::Granted);
+        assert_eq!(evaluate_claim(holder, account_id(1)), ClaimDecision::AlreadyOwned(ClaimId(7)));
+        assert_eq!(evaluate_claim(holder, account_id(2)), ClaimDecision::Taken);
     }
 
     #[test]
     fn late_message_about_an_earlier_claim_is_ignored() {
-        let holder = Some(ClaimHolder { account: account(1), claim: ClaimId(7) });
+        let holder = Some(ClaimHolder { account: account_id(1), claim: ClaimId(7) });
         assert!(is_current_claim(holder, ClaimId(7)));
         assert!(!is_current_claim(holder, ClaimId(6)));
         assert!(!is_current_claim(None, ClaimId(7)));

@@ -4,7 +4,6 @@ use crate::{
     directory::{
         command::{CandidateCell, Command, CommandOutcome, CommandResult, PlaceAccount, Rejection},
         keys, read,
-        record::CertificateSummary,
     },
     machine::tests::{DirectoryFixture, account_id, key_id, node},
 };
@@ -29,17 +28,7 @@ fn request_cell_command() -> Command {
 }
 
 fn certify(fixture: &mut DirectoryFixture, blueprint_hash: &str, expires: Timestamp) -> CommandOutcome {
-    let build = "1".into();
-    let digest = "d".into();
-    let issued = Timestamp(0);
-    let certificate_summary = CertificateSummary {
-        blueprint_hash: blueprint_hash.into(),
-        build,
-        digest,
-        issued_at: issued,
-        expires_at: expires,
-    };
-    fixture.apply(Command::CertifyCell { cell: c1(), certificate_summary, document: "{}".into() })
+    fixture.certify(c1(), blueprint_hash, "1", expires)
 }
 
 fn place_account(fixture: &mut DirectoryFixture, n: u64) -> CommandOutcome {

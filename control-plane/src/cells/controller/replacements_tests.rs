@@ -1,6 +1,8 @@
 //! Tests of node replacement. The controller is restarted after every step, because the leader may crash at any point.
 
-use super::tests::{c2, cell_record, kill_all, local_provisioner, run_fresh_controller_once, stamp_until_active};
+use super::tests::{
+    c2, cell_record, kill_all, run_fresh_controller_once, stamp_until_active, start_with_local_provisioner,
+};
 use crate::{
     directory::command::Command,
     provision::Provisioner,
@@ -134,9 +136,7 @@ async fn start_active_cell(fixture: &ControlPlaneFixture, provisioner: &Provisio
 
 #[tokio::test]
 async fn replacement_finishes_despite_restart_after_every_step() {
-    let fixture = ControlPlaneFixture::start().await;
-    let dir = tempfile::tempdir().expect("a temporary directory");
-    let provisioner = local_provisioner(dir.path(), &fixture);
+    let (fixture, dir, provisioner) = start_with_local_provisioner().await;
     let group = start_active_cell(&fixture, &provisioner).await;
     let processes = ProcessManager::new(dir.path().join("run"));
     let is_alive = |name: &str| processes.find(name).expect("readable").is_some_and(|process| process.is_alive());
@@ -179,9 +179,7 @@ async fn replacement_finishes_despite_restart_after_every_step() {
 
 #[tokio::test]
 async fn dead_new_node_does_not_block_next_replacement() {
-    let fixture = ControlPlaneFixture::start().await;
-    let dir = tempfile::tempdir().expect("a temporary directory");
-    let provisioner = local_provisioner(dir.path(), &fixture);
+    let (fixture, dir, provisioner) = start_with_local_provisioner().await;
     let group = start_active_cell(&fixture, &provisioner).await;
     let processes = ProcessManager::new(dir.path().join("run"));
     let is_alive = |name: &str| processes.find(name).expect("readable").is_some_and(|process| process.is_alive());

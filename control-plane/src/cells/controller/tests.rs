@@ -3,13 +3,10 @@
 
 use super::CellController;
 use crate::{
-    context::per_cell_controller::run_once,
+    context::{Context, per_cell_controller::run_once},
     directory::{command::Command, read, record::Cell},
     limits::FAILED_PASSES_BEFORE_REPORT,
-    provision::{
-        ProvisionConfig, Provisioner,
-        local::{LocalConfig, files::FleetNodeSettings},
-    },
+    provision::{Provisioner, local::LocalConfig},
     recovery::rules::compare::CellContents,
     testing::{BLUEPRINT, BUILD, ControlPlaneFixture, cell::ready_node_status},
 };
@@ -35,6 +32,7 @@ use std::{
     },
     time::Duration,
 };
+use tempfile::TempDir;
 
 pub(super) fn c2() -> CellId {
     "c2".parse().expect("a valid name")
@@ -42,7 +40,7 @@ pub(super) fn c2() -> CellId {
 
 /// Returns a provisioner whose cell binary only sleeps, and whose load test outputs the certificate in `signed.json` if
 /// that file exists.
-pub(super) fn local_provisioner(dir: &Path, fixture: &ControlPlaneFixture) -> Provisioner {
+fn local_provisioner(dir: &Path, fixture: &ControlPlaneFixture) -> Provisioner {
     let write_script = |name: &str, script: String| {
         let file = dir.join(name);
         fs::write(&file, script).expect("writable");
@@ -71,19 +69,15 @@ pub(super) fn local_provisioner(dir: &Path, fixture: &ControlPlaneFixture) -> Pr
         ..crate::testing::local_config(dir)
     };
 
-    let rng = fixture.cx.env.rng.clone();
-    let machine_token_file = dir.join("machine.token");
-    let fleet_node_settings =
-        FleetNodeSettings { control_plane_addresses: Vec::new(), machine_token_file, tls: None, rng };
-    let key_path = dir.join("certification.key");
-    Provisioner::new(
-        &ProvisionConfig::Local(config),
-        fleet_node_settings,
-        Some(dir.into()),
-        key_path,
-        &fixture.cx.directory,
-        &fixture.cx.env,
-    )
+    crate::testing::provisioner(config, dir, &fixture.cx.directory, &fixture.cx.env)
+}
+
+/// Starts a control plane and a [`local_provisioner`], whose files are in the returned directory.
+pub(super) async fn start_with_local_provisioner() -> (ControlPlaneFixture, TempDir, Provisioner) {
+    let fixture = ControlPlaneFixture::start().await;
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let provisioner = local_provisioner(dir.path(), &fixture);
+    (fixture, dir, provisioner)
 }
 
 /// Starts a mock node, which becomes ready once the Raft group has been formed.
@@ -120,19 +114,14 @@ pub(super) fn cell_record(fixture: &ControlPlaneFixture) -> Cell {
     read::cell(&fixture.cx.directory.local_view(), &c2()).expect("readable").expect("stamped")
 }
 
+fn new_controller(cx: &Context, provisioner: Provisioner) -> CellController {
+    let verifier = cx.certificate_verifier.clone();
+    CellController::new(cx.directory.clone(), cx.cell_admin.clone(), provisioner, verifier, cx.env.clone())
+}
+
 /// Runs one pass of a newly created controller, as if the control plane had restarted.
 pub async fn run_fresh_controller_once(fixture: &ControlPlaneFixture, provisioner: &Provisioner) {
-    let cx = &fixture.cx;
-    let directory = cx.directory.clone();
-    let cell_admin = cx.cell_admin.clone();
-    let mut controller = CellController::new(
-        directory,
-        cell_admin,
-        provisioner.clone(),
-        cx.certificate_verifier.clone(),
-        cx.env.clone(),
-    );
-    run_once(&mut controller).await.expect("readable");
+    run_once(&mut new_controller(&fixture.cx, provisioner.clone())).await.expect("readable");
 }
 
 pub(super) async fn request_cell(fixture: &ControlPlaneFixture, nodes: Vec<CellNode>) {
@@ -201,9 +190,7 @@ fn operation_steps(fixture: &ControlPlaneFixture) -> Vec<String> {
 
 #[tokio::test]
 async fn stamping_survives_restart_after_every_step_and_keeps_its_processes() {
-    let fixture = ControlPlaneFixture::start().await;
-    let dir = tempfile::tempdir().expect("a temporary directory");
-    let provisioner = local_provisioner(dir.path(), &fixture);
+    let (fixture, dir, provisioner) = start_with_local_provisioner().await;
     fs::write(dir.path().join("signed.json"), fixture.certificate("c2")).expect("writable");
 
     let (nodes, form_group_calls) = spawn_three_mock_nodes(&fixture).await;
@@ -244,9 +231,7 @@ async fn stamping_survives_restart_after_every_step_and_keeps_its_processes() {
 
 #[tokio::test]
 async fn invalid_certificate_fails_cell_with_reason_and_resume_succeeds() {
-    let fixture = ControlPlaneFixture::start().await;
-    let dir = tempfile::tempdir().expect("a temporary directory");
-    let provisioner = local_provisioner(dir.path(), &fixture);
+    let (fixture, dir, provisioner) = start_with_local_provisioner().await;
     let tampered = fixture.certificate("c2").replace(BUILD, "0.0.9");
     fs::write(dir.path().join("signed.json"), tampered).expect("writable");
 
@@ -266,21 +251,12 @@ async fn invalid_certificate_fails_cell_with_reason_and_resume_succeeds() {
 
 #[tokio::test]
 async fn blocked_stamping_is_reported_in_operation_until_it_resumes() {
-    let fixture = ControlPlaneFixture::start().await;
-    let dir = tempfile::tempdir().expect("a temporary directory");
-    let cx = &fixture.cx;
-    let provisioner = local_provisioner(dir.path(), &fixture);
+    let (fixture, dir, provisioner) = start_with_local_provisioner().await;
     request_cell(&fixture, Vec::new()).await;
 
     let blocking_file = fixture.cells_dir().join("c2");
     fs::write(&blocking_file, "a file").expect("writable");
-    let mut controller = CellController::new(
-        cx.directory.clone(),
-        cx.cell_admin.clone(),
-        provisioner,
-        cx.certificate_verifier.clone(),
-        cx.env.clone(),
-    );
+    let mut controller = new_controller(&fixture.cx, provisioner);
     for _ in 0..FAILED_PASSES_BEFORE_REPORT {
         run_once(&mut controller).await.expect("readable");
     }
@@ -295,9 +271,7 @@ async fn blocked_stamping_is_reported_in_operation_until_it_resumes() {
 
 #[tokio::test]
 async fn next_leader_uses_original_blueprint_of_cell() {
-    let fixture = ControlPlaneFixture::start().await;
-    let dir = tempfile::tempdir().expect("a temporary directory");
-    let provisioner = local_provisioner(dir.path(), &fixture);
+    let (fixture, dir, provisioner) = start_with_local_provisioner().await;
     request_cell(&fixture, Vec::new()).await;
     fixture.set_cell_state("c2", CellState::Failed { reason: "w".into() }).await;
     run_fresh_controller_once(&fixture, &provisioner).await;
@@ -342,9 +316,7 @@ async fn next_leader_uses_original_blueprint_of_cell() {
 
 #[tokio::test]
 async fn teardown_of_failed_cell_leaves_nothing_behind() {
-    let fixture = ControlPlaneFixture::start().await;
-    let dir = tempfile::tempdir().expect("a temporary directory");
-    let provisioner = local_provisioner(dir.path(), &fixture);
+    let (fixture, dir, provisioner) = start_with_local_provisioner().await;
     let (nodes, _) = spawn_three_mock_nodes(&fixture).await;
     request_cell(&fixture, nodes).await;
     run_until(&fixture, &provisioner, |state| matches!(state, CellState::Failed { .. })).await;

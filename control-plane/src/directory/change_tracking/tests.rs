@@ -2,12 +2,9 @@
 
 use super::{AccountWatch, ChangeTracker, TableChange, TimeOrderedMap};
 use crate::{
-    directory::{
-        command::{Command, CreateAccount},
-        keys,
-    },
+    directory::{command::Command, keys},
     limits::TRACKED_CHANGED_KEYS_MAX,
-    machine::tests::{account_id, cell_id, key_id},
+    machine::tests::{account_id, cell_id, new_account},
     testing::ControlPlaneFixture,
 };
 use bulkhead_api::{CellState, ClosedBy};
@@ -15,18 +12,7 @@ use bulkhead_raft_store::{StateColumnFamily, StateObserver as _, StoreError};
 use futures::FutureExt as _;
 
 async fn create_account(fixture: &ControlPlaneFixture, n: u64) {
-    let display_name = "Ada".into();
-    let email = format!("a{n}@example.com");
-    let candidates = vec![cell_id("c1")];
-    let request = CreateAccount {
-        account: account_id(n),
-        display_name,
-        email,
-        candidates,
-        key: key_id(n),
-        limits: Default::default(),
-    };
-    fixture.propose(Command::CreateAccount(request)).await;
+    fixture.propose(Command::CreateAccount(new_account(n, &["c1"]))).await;
 }
 
 fn notify_written(fixture: &ControlPlaneFixture, family: StateColumnFamily, keys: &[Vec<u8>]) {

@@ -6,29 +6,26 @@ use crate::{
     cells::rules::replacement::tests::node_status,
     directory::record::{Cell, moves::StandbyPhase},
     limits::API_REQUEST_TIMEOUT,
+    machine::tests::cell_id,
     testing::ControlPlaneFixture,
-    transfers::{backups::command::BackupCommand, standbys::command::StandbyCommand},
+    transfers::{
+        backups::command::BackupCommand,
+        standbys::apply::tests::{add_standby_command, phase_command},
+    },
 };
 use axum::{Json, Router, response::IntoResponse as _};
 use bulkhead_api::{CellNode, health::ProblemKind};
 use bulkhead_model::{
-    AccountId, CellId, Epoch, NodeId, Timestamp,
-    api::{
-        cell::{CellSummary, NodeJobs, NodeSummary},
-        control_plane::ResourceAmounts,
-    },
+    AccountId, NodeId, Timestamp,
+    api::cell::{CellSummary, NodeJobs, NodeSummary},
 };
 use bulkhead_service::{
     http::{ListenerOptions, serve},
     jobs::Job as _,
 };
-use http::{Method, StatusCode, Uri};
+use http::{StatusCode, Uri};
 use parking_lot::Mutex;
 use std::{sync::Arc, time::Duration};
-
-fn cell_id(name: &str) -> CellId {
-    name.parse().expect("a valid name")
-}
 
 fn parse_json<T: serde::de::DeserializeOwned>(text: &str) -> T {
     serde_json::from_str(text).expect("valid")
@@ -163,9 +160,8 @@ async fn hung_cell_delays_neither_health_check_nor_other_observations() {
 
 async fn start_fixture_with_account() -> (ControlPlaneFixture, AccountId) {
     let fixture = ControlPlaneFixture::start().await;
-    let body = parse_json(r#"{"name": "a", "email": "a@example.com"}"#);
-    let (_, response) = fixture.call_api(Method::POST, "/v1/accounts", Some(body)).await;
-    (fixture, parse_json(&response["account_id"].to_string()))
+    let account = fixture.create_account("a").await;
+    (fixture, account)
 }
 
 #[tokio::test]
@@ -199,27 +195,13 @@ async fn backup_becomes_overdue_as_time_passes_or_interval_shrinks() {
 #[tokio::test]
 async fn health_reports_standby_until_it_can_take_over() {
     let (fixture, account) = start_fixture_with_account().await;
-    let zero = ResourceAmounts::default();
     fixture.add_cell("c2", "us-east-1", 100).await;
-    fixture
-        .propose(StandbyCommand::AddStandby { account, cell: cell_id("c2"), observed_load: zero, stored_usage: zero })
-        .await;
+    fixture.propose(add_standby_command(account, "c2")).await;
 
     for (from, to, behind_count) in
         [(StandbyPhase::Clearing, StandbyPhase::Copying, 1), (StandbyPhase::Copying, StandbyPhase::Following, 0)]
     {
-        let cell = cell_id("c2");
-        let expected = (Epoch(1), from);
-        fixture
-            .propose(StandbyCommand::RecordStandbyState {
-                account,
-                cell,
-                expected,
-                to,
-                sync_point: None,
-                last_error: None,
-            })
-            .await;
+        fixture.propose(phase_command(account, "c2", (1, from), to)).await;
         assert_eq!(problem_subjects(&fixture, ProblemKind::StandbyBehind).await.len(), behind_count);
     }
 

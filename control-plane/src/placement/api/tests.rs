@@ -16,18 +16,6 @@ use serde_json::{Value, json};
 
 const GIB: u64 = 1 << 30;
 
-async fn create_account(fixture: &ControlPlaneFixture, name: &str, extra_fields: Value) -> (StatusCode, Value) {
-    let mut body = json!({ "name": name, "email": format!("{name}@example.com") });
-    body.as_object_mut().expect("fields").extend(extra_fields.as_object().cloned().unwrap_or_default());
-    fixture.call_api(Method::POST, "/v1/accounts", Some(body)).await
-}
-
-async fn create_account_ok(fixture: &ControlPlaneFixture, name: &str, extra_fields: Value) -> AccountId {
-    let (status, response) = create_account(fixture, name, extra_fields).await;
-    assert_eq!(status, StatusCode::CREATED, "{response}");
-    response["account_id"].as_str().expect("an id").parse().expect("an id")
-}
-
 async fn put_setting(
     fixture: &ControlPlaneFixture,
     account: AccountId,
@@ -40,8 +28,8 @@ async fn put_setting(
 #[tokio::test]
 async fn request_limit_can_be_set_regardless_of_cell_capacity() {
     let fixture = ControlPlaneFixture::start().await;
-    let noisy_account = create_account_ok(&fixture, "noisy", json!({ "limits": { "read_requests": 50_000 } })).await;
-    let other_account = create_account_ok(&fixture, "others", json!({ "limits": { "read_requests": 50_000 } })).await;
+    let noisy_account = fixture.create_account_with("noisy", json!({ "limits": { "read_requests": 50_000 } })).await;
+    let other_account = fixture.create_account_with("others", json!({ "limits": { "read_requests": 50_000 } })).await;
     let read_limit = |account: AccountId| {
         fixture.fake_cell.lock().limits.get(&account).and_then(|update| update.limits.read_requests)
     };
@@ -67,7 +55,7 @@ async fn request_limit_can_be_set_regardless_of_cell_capacity() {
 #[tokio::test]
 async fn capacity_reserved_by_old_set_limits_command_stays_until_changed() {
     let fixture = ControlPlaneFixture::start().await;
-    let ada = create_account_ok(&fixture, "ada", json!({})).await;
+    let ada = fixture.create_account("ada").await;
     let limits = AccountLimits { read_requests: Some(300), ..AccountLimits::default() };
 
     // Old logs contain this command, which also reserves capacity equal to the limit.
@@ -77,11 +65,11 @@ async fn capacity_reserved_by_old_set_limits_command_stays_until_changed() {
 
     let (status, response) = put_setting(&fixture, ada, "limits", json!({ "read_requests": 200 })).await;
     assert_eq!((status, &response["reserved"]["requests"], reserved()), (StatusCode::OK, &json!(300), 300));
-    assert_eq!(create_account(&fixture, "bob", json!({})).await.0, StatusCode::SERVICE_UNAVAILABLE, "the cell is full");
+    assert_eq!(fixture.request_account("bob", json!({})).await.0, StatusCode::SERVICE_UNAVAILABLE, "the cell is full");
 
     let (status, response) = put_setting(&fixture, ada, "reservation", json!({ "requests": 100 })).await;
     assert_eq!((status, reserved()), (StatusCode::OK, 100), "{response}");
-    create_account_ok(&fixture, "bob", json!({})).await;
+    fixture.create_account("bob").await;
 
     let (status, response) = put_setting(&fixture, ada, "reservation", json!({ "requests": 153 })).await;
     assert_eq!(
@@ -102,24 +90,24 @@ async fn new_account_reserves_quota_by_default_and_cell_is_notified() {
     ];
 
     for (index, (fields, (bytes, objects))) in cases.into_iter().enumerate() {
-        let account = create_account_ok(&fixture, &format!("a{index}"), fields).await;
+        let account = fixture.create_account_with(&format!("a{index}"), fields).await;
         let reserved_in_cell = fixture.fake_cell.lock().settings.get(&account).and_then(|settings| settings.reserved);
         assert_eq!(reserved_in_cell, Some(ResourceAmounts { bytes, objects, ..ResourceAmounts::default() }), "{index}");
     }
 
     assert_eq!(fixture.cell_record("c1").reserved.bytes, 4 * GIB);
     // The default quota is at least as large as the reservation.
-    let (_, large_account) = create_account(&fixture, "roomy", json!({ "reserve": { "bytes": 6 * GIB } })).await;
+    let (_, large_account) = fixture.request_account("roomy", json!({ "reserve": { "bytes": 6 * GIB } })).await;
     assert_eq!(large_account["quota"]["bytes"], 6 * GIB, "{large_account}");
 
     let reservation_above_quota = json!({ "quota": { "bytes": 1 }, "reserve": { "bytes": 2 } });
-    assert_eq!(create_account(&fixture, "wrong", reservation_above_quota).await.0, StatusCode::BAD_REQUEST);
+    assert_eq!(fixture.request_account("wrong", reservation_above_quota).await.0, StatusCode::BAD_REQUEST);
 }
 
 #[tokio::test]
 async fn bytes_used_by_other_accounts_cannot_be_reserved() {
     let fixture = ControlPlaneFixture::start().await;
-    let ada = create_account_ok(&fixture, "ada", json!({ "unlimited": ["bytes"] })).await;
+    let ada = fixture.create_account_with("ada", json!({ "unlimited": ["bytes"] })).await;
     fixture.fake_cell.lock().reported_usage = CellUsage { bytes: 15 * GIB, ..CellUsage::default() };
     fixture.fake_cell.lock().stored_bytes.insert(ada, 2 * GIB);
     fixture
@@ -140,17 +128,17 @@ async fn account_without_region_stays_in_default_region() {
     let fixture = ControlPlaneFixture::start().await;
     fixture.add_cell("c2", "eu-west", 100).await;
     for name in ["ada", "bob", "carl", "dora"] {
-        let (_, account) = create_account(&fixture, name, json!({})).await;
+        let (_, account) = fixture.request_account(name, json!({})).await;
         assert_eq!(account["cell"], "c1", "{account}");
     }
 
     fixture.set_cell_state("c1", CellState::Closed { by: ClosedBy::Operator }).await;
-    let (status, response) = create_account(&fixture, "eve", json!({})).await;
+    let (status, response) = fixture.request_account("eve", json!({})).await;
     assert_eq!(status, StatusCode::SERVICE_UNAVAILABLE, "{response}");
 
     let reason = "c2: it is in eu-west (allow it with `--region eu-west`)";
     assert!(response["message"].as_str().is_some_and(|message| message.contains(reason)), "{response}");
-    assert_eq!(create_account(&fixture, "eve", json!({ "regions": ["eu-west"] })).await.1["cell"], "c2");
+    assert_eq!(fixture.request_account("eve", json!({ "regions": ["eu-west"] })).await.1["cell"], "c2");
 }
 
 #[tokio::test]
@@ -159,13 +147,13 @@ async fn region_is_not_guessed_when_there_are_several() {
     fixture.add_cell("c2", "eu-west", 100).await;
     fixture.set_cell_state("c1", CellState::Draining).await;
     assert_eq!(
-        create_account(&fixture, "ada", json!({})).await.1["cell"],
+        fixture.request_account("ada", json!({})).await.1["cell"],
         "c2",
         "only one region has a cell in service"
     );
     fixture.add_cell("c3", "ap-south", 100).await;
 
-    let (status, response) = create_account(&fixture, "bob", json!({})).await;
+    let (status, response) = fixture.request_account("bob", json!({})).await;
     assert_eq!(status, StatusCode::UNPROCESSABLE_ENTITY, "{response}");
     let reason = "cells in ap-south, eu-west but none in its default region, us-east-1";
     assert!(response["message"].as_str().is_some_and(|message| message.contains(reason)), "{response}");
@@ -190,7 +178,7 @@ async fn cell_recorded_without_region_is_in_default_region() {
     fixture.store_certificate("c0", &fixture.certificate("c0")).await;
     fixture.set_cell_state("c1", CellState::Closed { by: ClosedBy::Operator }).await;
     for (name, fields) in [("ada", json!({})), ("bob", json!({ "regions": ["us-east-1"] }))] {
-        let (_, account) = create_account(&fixture, name, fields).await;
+        let (_, account) = fixture.request_account(name, fields).await;
         assert_eq!(account["cell"], "c0", "{account}");
     }
     assert_eq!(fixture.call_api(Method::GET, "/v1/cells/c0", None).await.1["region"], "us-east-1");

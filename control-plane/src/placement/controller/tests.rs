@@ -59,6 +59,12 @@ async fn observe_cell_with_used_bytes(fixture: &ControlPlaneFixture, bytes: u64)
     fixture.cx.cell_monitor.observe(&fixture.cx.cell_admin, &cell, &fixture.cell_record("c1")).await;
 }
 
+/// Observes the cell with this usage, and then lets the controller check it.
+async fn observe_and_check(fixture: &ControlPlaneFixture, controller: &HeadroomController, used_bytes: u64) {
+    observe_cell_with_used_bytes(fixture, used_bytes).await;
+    controller.check_cells().await.expect("readable");
+}
+
 async fn create_account(fixture: &ControlPlaneFixture, n: usize) -> (StatusCode, Value) {
     let body = json!({ "name": "a", "email": format!("a{n}@example.com") });
     fixture.call_api(Method::POST, "/v1/accounts", Some(body)).await
@@ -90,15 +96,13 @@ async fn full_cell_closes_and_reopens_well_below_soft_limit() {
         "{fleet}"
     );
 
-    observe_cell_with_used_bytes(&fixture, 13 * GIB).await;
-    controller.check_cells().await.expect("readable");
+    observe_and_check(&fixture, &controller, 13 * GIB).await;
     assert_eq!(fixture.cell_record("c1").state, closed_state, "the cell stays closed just below the soft limit");
 
     let (_, fleet) = fixture.call_api(Method::GET, "/v1/fleet", None).await;
     let next_action = fleet["cells"][0]["next"].as_str().unwrap_or_default();
     assert!(next_action.contains("it uses 13.0 GiB"), "the message gives the current usage: {next_action}");
-    observe_cell_with_used_bytes(&fixture, 12 * GIB).await;
-    controller.check_cells().await.expect("readable");
+    observe_and_check(&fixture, &controller, 12 * GIB).await;
     assert_eq!(fixture.cell_record("c1").state, CellState::Active);
     assert_eq!(create_account(&fixture, 2).await.0, StatusCode::CREATED);
 }
@@ -212,8 +216,7 @@ async fn cell_running_uncertified_build_is_closed_until_build_is_certified() {
     let controller = new_controller(&fixture, 0, 8);
     controller.check_cells().await.expect("readable");
     fixture.fake_cell.lock().build = Some("0.2.0".into());
-    observe_cell_with_used_bytes(&fixture, 0).await;
-    controller.check_cells().await.expect("readable");
+    observe_and_check(&fixture, &controller, 0).await;
 
     let closed_state = fixture.cell_record("c1").state;
     let is_expected_reason = |reason: &str| {
@@ -228,8 +231,7 @@ async fn cell_running_uncertified_build_is_closed_until_build_is_certified() {
     assert_eq!(status, StatusCode::SERVICE_UNAVAILABLE);
     assert!(response["message"].as_str().is_some_and(|reason| reason.contains("`bulkhead cell stamp`")), "{response}");
     fixture.fake_cell.lock().build = None;
-    observe_cell_with_used_bytes(&fixture, 0).await;
-    controller.check_cells().await.expect("readable");
+    observe_and_check(&fixture, &controller, 0).await;
     assert_eq!(fixture.cell_record("c1").state, CellState::Active, "the cell runs its certified build again");
 
     // Both cells run the new build, and the second was certified with it.
@@ -243,8 +245,7 @@ async fn cell_running_uncertified_build_is_closed_until_build_is_certified() {
             &signed_document(passing_statement(&c2, &hash, "0.2.0", fixture.cx.env.clock.wall_time())),
         )
         .await;
-    observe_cell_with_used_bytes(&fixture, 0).await;
-    controller.check_cells().await.expect("readable");
+    observe_and_check(&fixture, &controller, 0).await;
     assert_eq!(fixture.cell_record("c1").state, CellState::Active);
 }
 
@@ -291,8 +292,7 @@ async fn cell_closed_past_certificate_expiry_reopens_only_with_proven_build() {
     let controller = new_controller(&fixture, 0, 8);
     assert_eq!(create_account(&fixture, 1).await.0, StatusCode::CREATED);
     fixture.fake_cell.lock().build = Some("0.2.0".into());
-    observe_cell_with_used_bytes(&fixture, 0).await;
-    controller.check_cells().await.expect("readable");
+    observe_and_check(&fixture, &controller, 0).await;
 
     let closed_state = fixture.cell_record("c1").state;
     assert!(matches!(closed_state, CellState::Closed { by: ClosedBy::Certificate { .. } }), "{closed_state:?}");
@@ -304,8 +304,7 @@ async fn cell_closed_past_certificate_expiry_reopens_only_with_proven_build() {
 
     fixture.fake_cell.lock().build = None;
     observe_cell_with_used_bytes(&fixture, 0).await;
-    observe_cell_with_used_bytes(&fixture, 0).await;
-    controller.check_cells().await.expect("readable");
+    observe_and_check(&fixture, &controller, 0).await;
     assert_eq!(fixture.cell_record("c1").state, CellState::Active);
     assert_eq!(create_account(&fixture, 2).await.0, StatusCode::CREATED);
 }
@@ -317,8 +316,7 @@ async fn cell_closed_by_operator_stays_closed_at_any_usage() {
     let closed_by_operator = || CellState::Closed { by: ClosedBy::Operator };
     fixture.set_cell_state("c1", closed_by_operator()).await;
     for bytes in [0, 20 * GIB, 0] {
-        observe_cell_with_used_bytes(&fixture, bytes).await;
-        controller.check_cells().await.expect("readable");
+        observe_and_check(&fixture, &controller, bytes).await;
         assert_eq!(fixture.cell_record("c1").state, closed_by_operator());
     }
 }
@@ -327,8 +325,7 @@ async fn cell_closed_by_operator_stays_closed_at_any_usage() {
 async fn low_headroom_requests_one_cell_up_to_the_maximum() {
     let fixture = ControlPlaneFixture::start().await;
     let controller = new_controller(&fixture, 50, 2);
-    observe_cell_with_used_bytes(&fixture, 7 * GIB).await;
-    controller.check_cells().await.expect("readable");
+    observe_and_check(&fixture, &controller, 7 * GIB).await;
 
     let list_cells = async |fixture: &ControlPlaneFixture| {
         let (_, response) = fixture.call_api(Method::GET, "/v1/cells", None).await;
@@ -395,11 +392,9 @@ async fn closed_cell_stays_closed_until_observed_twice() {
     fixture.set_cell_state("c1", closed_state()).await;
     controller.check_cells().await.expect("readable");
     assert_eq!(fixture.cell_record("c1").state, closed_state(), "the cell has not been observed yet");
-    observe_cell_with_used_bytes(&fixture, 0).await;
-    controller.check_cells().await.expect("readable");
+    observe_and_check(&fixture, &controller, 0).await;
     assert_eq!(fixture.cell_record("c1").state, closed_state(), "one observation gives no request rate");
-    observe_cell_with_used_bytes(&fixture, 0).await;
-    controller.check_cells().await.expect("readable");
+    observe_and_check(&fixture, &controller, 0).await;
     assert_eq!(fixture.cell_record("c1").state, CellState::Active);
 }
 

@@ -148,12 +148,8 @@ pub fn allocate_ports(host: &HostRecord, node: NodeId) -> Option<CellNode> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{hosts::apply::tests::serving_hosts, provision::blueprints::built_in};
+    use crate::{hosts::apply::tests::serving_hosts, machine::tests::cell_id, provision::blueprints::built_in};
     use bulkhead_hosting::protocol::DiskReport;
-
-    fn cell(name: &str) -> CellId {
-        name.parse().expect("a valid name")
-    }
 
     /// Returns three large hosts of one AZ. The first two run a node of c1.
     fn candidates() -> Vec<Candidate> {
@@ -176,7 +172,7 @@ mod tests {
     fn choose(candidates: &[Candidate], id: &str, count: usize) -> Result<Vec<String>, String> {
         let blueprint = Blueprint::parse(built_in("small").expect("built in")).expect("valid");
         let request =
-            NodeRequest { cell: &cell(id), blueprint: &blueprint, kind: NodeKind::Permanent, old_index_disk: None };
+            NodeRequest { cell: &cell_id(id), blueprint: &blueprint, kind: NodeKind::Permanent, old_index_disk: None };
         let placements = choose_hosts(candidates, &candidates[0].host.record.az, request, count)?;
         Ok(placements.iter().map(|(candidate, _)| candidate.host.name.to_string()).collect())
     }
@@ -190,8 +186,8 @@ mod tests {
     #[test]
     fn only_a_successor_gets_the_endpoint_ports_of_another_cell() {
         let all = candidates();
-        assert_eq!(choose_endpoint_slot(&all, &[&all[0], &all[2]], &[&cell("c2")]), Some(1));
-        assert_eq!(choose_endpoint_slot(&all, &[&all[0], &all[2]], &[&cell("c2"), &cell("c1")]), Some(0));
-        assert_eq!(choose_endpoint_slot(&all, &[&all[2]], &[&cell("c2")]), Some(0));
+        assert_eq!(choose_endpoint_slot(&all, &[&all[0], &all[2]], &[&cell_id("c2")]), Some(1));
+        assert_eq!(choose_endpoint_slot(&all, &[&all[0], &all[2]], &[&cell_id("c2"), &cell_id("c1")]), Some(0));
+        assert_eq!(choose_endpoint_slot(&all, &[&all[2]], &[&cell_id("c2")]), Some(0));
     }
 }

@@ -3,12 +3,9 @@
 
 use crate::{
     cell_client::CellError,
+    cells::api::read_cell_record,
     context::Context,
-    directory::{
-        command::{Command, Rejection},
-        read, record,
-        rules::cell,
-    },
+    directory::{command::Command, read, record, rules::cell},
     http::{
         error::{ApiResult, HttpError},
         extract::{PageQuery, PathId, QueryParams},
@@ -27,14 +24,14 @@ use std::cmp::Reverse;
 
 /// Reports the accounts, buckets and account copies that would be lost in a write-off.
 pub async fn impact(State(cx): State<Context>, PathId(id): PathId<CellId>) -> ApiResult<WriteOffImpact> {
-    let record = require_cell(&cx, &id).await?;
+    let record = read_cell_record(&cx, &id).await?;
     assess_impact(&cx, id, &record).await.map(Json)
 }
 
 /// Writes the cell off, unless one of its nodes still has data.
 pub async fn start(State(cx): State<Context>, PathId(id): PathId<CellId>) -> Result<AcceptedResponse, HttpError> {
     cx.require_directory_verified().await?;
-    let record = require_cell(&cx, &id).await?;
+    let record = read_cell_record(&cx, &id).await?;
     let WriteOffImpact {
         rejection_reason, account_count: accounts, bucket_count: buckets, last_reported_storage, ..
     } = assess_impact(&cx, id.clone(), &record).await?;
@@ -80,7 +77,7 @@ pub async fn list(
     PathId(id): PathId<CellId>,
     QueryParams(PageQuery { after }): QueryParams<PageQuery>,
 ) -> ApiResult<Vec<WrittenOffAccount>> {
-    require_cell(&cx, &id).await?;
+    read_cell_record(&cx, &id).await?;
     let page_limits = (ACCOUNTS_PER_RESPONSE, WRITTEN_OFF_BUCKETS_PER_RESPONSE);
     let accounts =
         crate::recovery::read::written_off_accounts(&cx.directory.linearizable_view().await?, &id, after, page_limits)?;
@@ -96,11 +93,6 @@ pub async fn list(
         };
 
     Ok(Json(accounts.into_iter().map(to_api_account).collect()))
-}
-
-async fn require_cell(cx: &Context, id: &CellId) -> Result<record::Cell, HttpError> {
-    let record = read::cell(&cx.directory.linearizable_view().await?, id)?;
-    Ok(record.ok_or_else(|| Rejection::NoSuchCell(id.clone()))?)
 }
 
 async fn assess_impact(cx: &Context, cell: CellId, record: &record::Cell) -> Result<WriteOffImpact, HttpError> {
@@ -209,13 +201,6 @@ mod tests {
     use http::Method;
     use serde_json::{Value, json};
 
-    async fn create_account(fixture: &ControlPlaneFixture, name: &str) -> String {
-        let body = json!({ "name": name, "email": format!("{name}@example.com") });
-        let (status, response) = fixture.call_api(Method::POST, "/v1/accounts", Some(body)).await;
-        assert_eq!(status, StatusCode::CREATED, "{response}");
-        response["account_id"].as_str().expect("an id").to_owned()
-    }
-
     fn message(response: &Value) -> &str {
         response["message"].as_str().unwrap_or_default()
     }
@@ -224,8 +209,8 @@ mod tests {
     async fn write_off_requires_cell_without_data_and_lists_its_accounts() {
         let mut fixture = ControlPlaneFixture::start().await;
         fixture.allow_undelete_for_a_week();
-        let ada_id = create_account(&fixture, "ada").await;
-        let eve_id = create_account(&fixture, "eve").await;
+        let ada_id = fixture.create_account("ada").await.to_string();
+        let eve_id = fixture.create_account("eve").await.to_string();
         let account = ada_id.parse().expect("an id");
         for bucket in ["photos", "films"] {
             fixture.propose(Command::ClaimBucket { bucket: bucket.into(), account }).await;

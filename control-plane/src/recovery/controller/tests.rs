@@ -3,40 +3,18 @@
 #![expect(clippy::disallowed_methods, reason = "the `json!` macro calls `unwrap`")]
 
 use super::*;
-use crate::{context::controller::idle_reason, recovery::rules::compare::CellContents, testing::ControlPlaneFixture};
-use bulkhead_model::{
-    AccountId, ClaimId,
-    api::{
-        cell::{StoredAccount, StoredBucket},
-        control_plane::{Quota, ResourceAmounts},
-    },
+use crate::{
+    context::controller::idle_reason,
+    machine::tests::account_id,
+    recovery::rules::compare::{CellContents, tests::stored_account},
+    testing::ControlPlaneFixture,
 };
+use bulkhead_model::{ClaimId, api::cell::StoredBucket};
 use http::{Method, StatusCode};
 use serde_json::json;
 
-fn account(n: u64) -> AccountId {
-    AccountId::new(AccountId::FIRST + n).expect("in range")
-}
-
-pub(super) fn stored_account(n: u64) -> StoredAccount {
-    StoredAccount {
-        account_id: account(n),
-        display_name: "Ada".into(),
-        email: format!("a{n}@example.com"),
-        epoch: Epoch(1),
-        keys: vec![format!("BK{n:018}").parse().expect("20 characters")],
-        limits: Default::default(),
-        limits_version: 0,
-        quota: Quota::default(),
-        reserved: ResourceAmounts::default(),
-        suspended: false,
-        disabled_keys: Vec::new(),
-        settings_version: 0,
-    }
-}
-
 fn cell_contents() -> CellContents {
-    let bucket = StoredBucket { bucket: "photos".into(), account: account(1), claim: ClaimId(70) };
+    let bucket = StoredBucket { bucket: "photos".into(), account: account_id(1), claim: ClaimId(70) };
     CellContents { accounts: vec![stored_account(1)], buckets: vec![bucket] }
 }
 
@@ -67,7 +45,7 @@ async fn run_until_verified(reconciler: &DirectoryReconciler) {
 
 /// Claims a bucket name for account `n`, as the account's cell would.
 async fn claim_bucket(fixture: &ControlPlaneFixture, bucket: &str, n: u64) -> StatusCode {
-    let body = json!({ "bucket": bucket, "account": account(n) });
+    let body = json!({ "bucket": bucket, "account": account_id(n) });
     fixture.call_api(Method::POST, "/v1/buckets", Some(body)).await.0
 }
 
@@ -94,7 +72,7 @@ async fn rolled_back_directory_assigns_no_names_and_imports_cell_contents() {
     assert_eq!(status, StatusCode::CONFLICT, "the email address belongs to the imported account: {body}");
 
     let (_, owner) = fixture.call_api(Method::GET, "/v1/buckets/photos", None).await;
-    assert_eq!((&owner["account"], &owner["committed"]), (&json!(account(1)), &json!(true)));
+    assert_eq!((&owner["account"], &owner["committed"]), (&json!(account_id(1)), &json!(true)));
     assert_eq!(claim_bucket(&fixture, "other", 1).await, StatusCode::OK);
 
     let (_, new_bucket) = fixture.call_api(Method::GET, "/v1/buckets/other", None).await;
@@ -185,5 +163,5 @@ async fn recovery_waits_for_large_cell_to_compute_its_digest() {
     fixture.fake_cell.lock().inventory = Some(cell_contents());
     fixture.fake_cell.lock().inventory_digest_delay = crate::limits::CELL_CALL_TIMEOUT + RECONCILE_INTERVAL;
     reconciler(&fixture).run_pass(&mut BTreeSet::new()).await.expect("the pass succeeds");
-    assert!(read::account(&fixture.cx.directory.local_view(), account(1)).expect("readable").is_some());
+    assert!(read::account(&fixture.cx.directory.local_view(), account_id(1)).expect("readable").is_some());
 }

@@ -3,16 +3,14 @@
 use super::write_off;
 use crate::{
     cells::controller::tests::run_fresh_controller_once,
-    directory::{
-        command::{Command, CreateAccount},
-        keys, read,
-    },
+    directory::{command::Command, keys, read},
     limits::{WRITE_OFF_ACCOUNTS_PER_COMMAND, WRITE_OFF_SCAN_BATCH},
-    recovery::rules::compare::CellContents,
+    machine::tests::new_account,
+    recovery::rules::compare::{CellContents, tests::stored_account},
     testing::ControlPlaneFixture,
 };
 use bulkhead_api::{CellState, OperationState};
-use bulkhead_model::{AccountId, AccountLimits, CellId, api::cell::StoredAccount};
+use bulkhead_model::{AccountId, CellId, api::cell::StoredAccount};
 use bulkhead_raft_store::StateReader as _;
 use futures::{StreamExt as _, stream};
 
@@ -30,14 +28,7 @@ async fn propose_all(fixture: &ControlPlaneFixture, commands: impl Iterator<Item
 }
 
 fn create_account(n: usize, cell: &str) -> Command {
-    Command::CreateAccount(CreateAccount {
-        account: account(n),
-        display_name: "n".into(),
-        email: format!("a{n}@example.com"),
-        candidates: vec![cell.parse().expect("a valid name")],
-        key: format!("BK{n:018}").parse().expect("20 characters"),
-        limits: AccountLimits::default(),
-    })
+    Command::CreateAccount(new_account(n as u64, &[cell]))
 }
 
 /// Creates more accounts and bucket names than a single command can write off.
@@ -102,8 +93,8 @@ async fn reappeared_cell_is_retired_only_after_its_writes_are_saved_or_discarded
     fixture.propose(Command::WriteOffCell { cell: c1(), progress_message: "n".into() }).await;
     write_off::run_pass(&fixture.cx.directory).await.expect("readable");
 
-    let stored_account = StoredAccount { keys: Vec::new(), ..super::tests::stored_account(1) };
-    fixture.fake_cell.lock().inventory = Some(CellContents { accounts: vec![stored_account], buckets: Vec::new() });
+    let account_in_cell = StoredAccount { keys: Vec::new(), ..stored_account(1) };
+    fixture.fake_cell.lock().inventory = Some(CellContents { accounts: vec![account_in_cell], buckets: Vec::new() });
     run_fresh_controller_once(&fixture, &fixture.cx.provisioner).await;
     assert_eq!(fixture.cell_record("c1").state, CellState::Dismantling { release_name: false });
 

@@ -5,7 +5,6 @@ use crate::{
         command::Command,
         read,
         record::{
-            CertificateSummary,
             hosts::MaintenanceState,
             rollout::{BuildProof, BuildRollout, Restart, RolloutState, UpdatedProcess, Wave},
         },
@@ -127,16 +126,7 @@ fn certification_cell_never_opens_and_build_stays_proven_after_rollback() {
         fixture.advance_cell_state("trial-1", to).expect("the state transition is valid");
     }
 
-    let issued = Timestamp(0);
-    let expires = Timestamp(u64::MAX);
-    let certificate_summary = CertificateSummary {
-        blueprint_hash: "h1".into(),
-        build: "2".into(),
-        digest: "d".into(),
-        issued_at: issued,
-        expires_at: expires,
-    };
-    fixture.apply(Command::CertifyCell { cell: id(), certificate_summary, document: "{}".into() }).expect("valid");
+    fixture.certify(id(), "h1", "2", Timestamp(u64::MAX)).expect("valid");
     assert_eq!(
         (fixture.cell_record("trial-1").state, fixture.rollout().waves),
         (CellState::Dismantling { release_name: true }, vec![Wave::Routers])

@@ -2,13 +2,9 @@
 //! chunk replicas.
 
 use super::*;
-use crate::{directory::record::rollout::RolloutCriteria, hosts::apply::tests::node};
+use crate::{directory::record::rollout::RolloutCriteria, hosts::apply::tests::node, machine::tests::cell_id};
 use bulkhead_hosting::process_record::ProcessInstance;
 use bulkhead_model::{Blueprint, NodeId};
-
-fn cell_id(name: &str) -> CellId {
-    name.parse().expect("a valid name")
-}
 
 fn cell(name: &str, accounts: u64) -> (CellId, Cell) {
     let nodes = (1..=3).map(|n| node(name, n).node).collect();

@@ -129,14 +129,11 @@ pub fn values_for_routers(configured: &ConfiguredValues, rollout: Option<&Settin
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::machine::tests::cell_id;
     use bulkhead_api::UpdatedCell;
     use bulkhead_model::settings::Value;
 
     const STARTED_AT: Timestamp = Timestamp(1_000_000);
-
-    fn cell(name: &str) -> CellId {
-        name.parse().expect("a valid name")
-    }
 
     fn setting_value(number: u64) -> SettingValue {
         SettingValue::for_all_accounts(Value::Number(number))
@@ -148,9 +145,9 @@ mod tests {
             new_value: Some(setting_value(9)),
             updated_cells: updated_cells
                 .iter()
-                .map(|(name, ready_nodes)| UpdatedCell { cell: cell(name), ready_nodes: *ready_nodes })
+                .map(|(name, ready_nodes)| UpdatedCell { cell: cell_id(name), ready_nodes: *ready_nodes })
                 .collect(),
-            remaining_cells: remaining_cells.iter().map(|name| cell(name)).collect(),
+            remaining_cells: remaining_cells.iter().map(|name| cell_id(name)).collect(),
             bake_seconds: 60,
             last_step_at: STARTED_AT,
             author: "ci".into(),
@@ -161,8 +158,8 @@ mod tests {
     fn rollout_continues_after_bake_and_rolls_back_on_degraded_cell() {
         use CellHealth::{Failing, ReadyNodes, Removed, Unknown, Unreachable};
         let roll_back = |reason: &str| NextStep::RollBack { reason: reason.into() };
-        let update_cell = |name| NextStep::UpdateCell { cell: cell(name), ready_nodes: 3 };
-        let wait_for = |name| NextStep::WaitForCell { cell: cell(name) };
+        let update_cell = |name| NextStep::UpdateCell { cell: cell_id(name), ready_nodes: 3 };
+        let wait_for = |name| NextStep::WaitForCell { cell: cell_id(name) };
         let fewer_nodes = || roll_back("cell c1 has 2 nodes ready, down from 3 before the change");
         let no_response = || roll_back("no node of cell c1 answers");
         let failing = Failing { failed: 12, total: 900 };
@@ -172,7 +169,7 @@ mod tests {
             (&[], &["c1", "c2"], 0, [ReadyNodes(3), ReadyNodes(3)], update_cell("c1")),
             (&[], &["c1"], 0, [ReadyNodes(0), ReadyNodes(3)], wait_for("c1")),
             (&[], &["c1"], 0, [Unreachable, ReadyNodes(3)], wait_for("c1")),
-            (&[], &["c1"], 0, [Removed, ReadyNodes(3)], NextStep::SkipCell { cell: cell("c1") }),
+            (&[], &["c1"], 0, [Removed, ReadyNodes(3)], NextStep::SkipCell { cell: cell_id("c1") }),
             (&[], &[], 0, [Removed, Removed], NextStep::Finish),
             (&[("c1", 3)], &["c2"], 59, [ReadyNodes(3), ReadyNodes(3)], NextStep::Bake),
             (&[("c1", 3)], &["c2"], 1, [ReadyNodes(2), ReadyNodes(3)], fewer_nodes()),
@@ -220,16 +217,17 @@ mod tests {
     #[test]
     fn rollout_affects_only_updated_cells_and_most_specific_value_applies() {
         let mut configured = ConfiguredValues { fleet: Some(setting_value(1)), ..ConfiguredValues::default() };
-        configured.wave_overrides.insert(cell("c2"), setting_value(2));
-        configured.wave_overrides.insert(cell("c3"), setting_value(2));
-        configured.cell_overrides.insert(cell("c3"), setting_value(3));
+        configured.wave_overrides.insert(cell_id("c2"), setting_value(2));
+        configured.wave_overrides.insert(cell_id("c3"), setting_value(2));
+        configured.cell_overrides.insert(cell_id("c3"), setting_value(3));
 
         let effective_values = |rollout: Option<&SettingRollout>| {
             ["c1", "c2", "c3", "c4"].map(|name| {
-                let value = value_for_cell(&configured, rollout, &cell(name)).map(|setting_value| setting_value.value);
+                let value =
+                    value_for_cell(&configured, rollout, &cell_id(name)).map(|setting_value| setting_value.value);
                 // A router derives the same value from the values that it receives.
                 let router_values = values_for_routers(&configured, rollout);
-                let router_value = router_values.cells.get(&cell(name)).cloned().unwrap_or(router_values.fleet);
+                let router_value = router_values.cells.get(&cell_id(name)).cloned().unwrap_or(router_values.fleet);
                 assert_eq!(router_value.map(|setting_value| setting_value.value), value);
                 match value {
                     Some(Value::Number(number)) => number,
@@ -247,7 +245,7 @@ mod tests {
         );
 
         assert_eq!(
-            effective_values(Some(&rollout(SettingTarget::Cell(cell("c3")), &updated_cells[2..], &[]))),
+            effective_values(Some(&rollout(SettingTarget::Cell(cell_id("c3")), &updated_cells[2..], &[]))),
             [1, 2, 9, 1]
         );
 
@@ -262,9 +260,9 @@ mod tests {
 
     #[test]
     fn finished_change_is_stored_for_its_target_and_can_be_removed() {
-        let wave = SettingTarget::OrderedCells(vec![cell("c1"), cell("c2")]);
+        let wave = SettingTarget::OrderedCells(vec![cell_id("c1"), cell_id("c2")]);
         let mut configured = ConfiguredValues::default();
-        for target in [&SettingTarget::Fleet, &wave, &SettingTarget::Cell(cell("c1"))] {
+        for target in [&SettingTarget::Fleet, &wave, &SettingTarget::Cell(cell_id("c1"))] {
             configured = values_after_change(configured, target, Some(&setting_value(9)));
         }
 
@@ -273,7 +271,7 @@ mod tests {
             (Some(&setting_value(9)), 2, 1)
         );
 
-        for target in [&SettingTarget::Fleet, &wave, &SettingTarget::Cell(cell("c1"))] {
+        for target in [&SettingTarget::Fleet, &wave, &SettingTarget::Cell(cell_id("c1"))] {
             configured = values_after_change(configured, target, None);
         }
         assert_eq!(configured, ConfiguredValues::default());

@@ -8,8 +8,9 @@ use crate::{
         record::placement::CellPurpose,
     },
     machine::tests::{DirectoryFixture, account_id, cell_id, node},
+    transfers::moves::apply::tests::new_restore,
 };
-use bulkhead_api::{BackupPoint, BackupRestore, CellState, RestoreKind, RestoreOutcome};
+use bulkhead_api::{CellState, RestoreKind, RestoreOutcome};
 use bulkhead_model::{Epoch, Timestamp, api::control_plane::ResourceAmounts};
 
 const REMOVING: CellState = CellState::Dismantling { release_name: true };
@@ -26,25 +27,7 @@ fn request(name: &str, purpose: CellPurpose) -> RequestCellForPurpose {
 }
 
 fn begin_drill(account: u64, name: &str) -> BackupCommand {
-    let backup_point = BackupPoint {
-        at: Timestamp(0),
-        chain: "1".into(),
-        last_index_number: 0,
-        cell: cell_id("c1"),
-        objects: 0,
-        bytes: 0,
-        written_bytes: 0,
-    };
-    let restore = BackupRestore {
-        account_id: account_id(account),
-        backup_point,
-        kind: RestoreKind::Drill { to: Some(cell_id(name)) },
-        skip_damaged: false,
-        started_at: Timestamp(0),
-        finished_at: None,
-        outcome: RestoreOutcome::default(),
-    };
-
+    let restore = new_restore(account, RestoreKind::Drill { to: Some(cell_id(name)) }, Timestamp(0));
     let cell = Box::new(request(name, CellPurpose::Drill));
     BackupCommand::BeginDrillInTemporaryCell { restore, copy_epoch: Epoch(1), cell }
 }

@@ -1,8 +1,10 @@
 //! Tests of a replication job between simulated cells on loopback.
 
 use super::plan::{self, Destinations, ReplicationSource};
-use crate::cell_client::tickets::TransferAccess;
-use crate::testing::cell::empty_account_status;
+use crate::{
+    cell_client::tickets::TransferAccess,
+    testing::cell::{empty_account_status, ok_response},
+};
 use axum::{Router, routing::post};
 use bulkhead_model::{AccountId, CellId, Epoch};
 use bulkhead_service::{
@@ -36,10 +38,6 @@ fn cell(name: &str) -> CellId {
     name.parse().expect("a valid name")
 }
 
-fn encode_ok(response: impl serde::Serialize) -> Bytes {
-    call::encode(&Ok::<_, TransferFailure>(response))
-}
-
 /// Responds like a cell. The content of each fake replica is the name of the cell for which it is encrypted.
 fn respond(
     access: &TransferAccess,
@@ -48,22 +46,22 @@ fn respond(
 ) -> Bytes {
     let peer = access.peer_cell.as_ref().expect("a peer").to_string();
     if call == Call::ListReplicationQueues {
-        encode_ok(vec![ReplicationQueue { account: account(), bucket_id: 1, is_failed_queue: false }])
+        ok_response(vec![ReplicationQueue { account: account(), bucket_id: 1, is_failed_queue: false }])
     } else if let Call::ReadQueue { after, .. } = call {
         let version = |bucket: &'static str| QueuedVersion {
             position: bucket.into(),
             attributes_hash: (bucket == "retagged" && peer == "c3").into(),
             replicas: Ok(vec![(bucket.into(), peer.clone().into())]),
         };
-        encode_ok(if after.is_empty() { BUCKETS.map(version).to_vec() } else { Vec::new() })
+        ok_response(if after.is_empty() { BUCKETS.map(version).to_vec() } else { Vec::new() })
     } else if call == (Call::StoreReplica { replica: access.cell.to_string().into() }) {
         let presence = AccountPresence::Serving { epoch: Epoch(1) };
         let position = Bytes::new();
         let response = ImportReceipt::Imported(AccountStatus { position, ..empty_account_status(presence) });
-        encode_ok(WithReceipt { response, receipt: None })
+        ok_response(WithReceipt { response, receipt: None })
     } else if let Call::RecordReplicationOutcomes { versions, .. } = call {
         outcome_sender.try_send(versions).expect("the channel has capacity");
-        encode_ok(())
+        ok_response(())
     } else {
         response::encode::<()>(Err(FailureWithCode::unknown_call()))
     }

@@ -85,27 +85,24 @@ pub(super) fn compare_with_losses(
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    fn cell(name: &str) -> CellId {
-        name.parse().expect("a cell's name")
-    }
+    use crate::machine::tests::cell_id;
 
     /// Compares a copy with one recorded loss, and returns whether the copy must be scanned. The copy is in c2 and has
     /// read the feed of c1 up to position 5. Returns `None` if the copy cannot contain any of the lost changes.
     fn needs_scan(restriction: Restriction, marker_time: Option<u64>) -> Option<bool> {
         let mut all_restrictions = Restrictions::default();
         if let Some(marker_time) = marker_time {
-            all_restrictions.impose(safe_to_discard_marker(&cell("c2")), Timestamp(marker_time));
+            all_restrictions.impose(safe_to_discard_marker(&cell_id("c2")), Timestamp(marker_time));
         }
         all_restrictions.impose(restriction, Timestamp(10));
 
-        compare_with_losses(&all_restrictions, &Restrictions::default(), &cell("c2"), Some(&cell("c1")), Some(5))
+        compare_with_losses(&all_restrictions, &Restrictions::default(), &cell_id("c2"), Some(&cell_id("c1")), Some(5))
             .map(|loss| loss.needs_scan)
     }
 
     #[test]
     fn copy_is_compared_by_position_only_within_one_feed() {
-        let loss = |source: Option<&str>, position| Restriction::LostChanges { cell: source.map(cell), position };
+        let loss = |source: Option<&str>, position| Restriction::LostChanges { cell: source.map(cell_id), position };
 
         assert_eq!(needs_scan(loss(Some("c1"), 4), None), Some(false));
         assert_eq!(needs_scan(loss(Some("c1"), 4), Some(10)), None);
@@ -118,16 +115,16 @@ mod tests {
 
     #[test]
     fn copy_that_missed_a_lifted_loss_is_scanned_after_the_next_loss() {
-        let lifted_loss = Restriction::LostChanges { cell: Some(cell("c1")), position: 4 };
+        let lifted_loss = Restriction::LostChanges { cell: Some(cell_id("c1")), position: 4 };
         let mut all_restrictions = Restrictions::default();
         all_restrictions.impose(lifted_loss.clone(), Timestamp(10));
 
         let after_first_loss = all_restrictions.clone();
         all_restrictions.lift(lifted_loss);
-        all_restrictions.impose(Restriction::LostChanges { cell: Some(cell("c3")), position: 40 }, Timestamp(20));
+        all_restrictions.impose(Restriction::LostChanges { cell: Some(cell_id("c3")), position: 40 }, Timestamp(20));
 
         let needs_scan = |copy_restrictions: &Restrictions| {
-            compare_with_losses(&all_restrictions, copy_restrictions, &cell("c2"), None, Some(5))
+            compare_with_losses(&all_restrictions, copy_restrictions, &cell_id("c2"), None, Some(5))
                 .map(|loss| loss.needs_scan)
         };
 

@@ -2,9 +2,9 @@
 
 use super::*;
 use crate::{
-    directory::command::{CreateAccount, DisasterRecoveryCommand},
+    directory::command::DisasterRecoveryCommand,
     limits::standbys::EPOCHS_SKIPPED_ON_HOLD,
-    machine::tests::{DirectoryFixture, account_id, cell_id, key_id},
+    machine::tests::{DirectoryFixture, account_id, cell_id},
     recovery::rules::compare::tests::stored_account,
     transfers::standbys::command::StandbyCommand,
 };
@@ -230,16 +230,7 @@ fn stale_kept_copy_is_never_recorded_as_current() {
 #[test]
 fn completed_creation_is_kept_and_unrecorded_fence_is_found() {
     let mut fixture = recovering_fixture();
-    let StoredAccount { display_name, email, limits, .. } = stored_account(1);
-    let candidates = vec![cell_id("c1")];
-    fixture.apply_ok(Command::CreateAccount(CreateAccount {
-        account: account_id(1),
-        display_name,
-        email,
-        candidates,
-        key: key_id(1),
-        limits,
-    }));
+    fixture.create_account(1, &["c1"]).expect("the cell has capacity");
 
     let plan = apply_plans(&mut fixture, &reports([("c1", report(Some(1), copy(CopyKind::FencedSource, 1, None)))]));
     let state = read::account(&fixture.store, account_id(1)).expect("readable").map(|record| record.state);

@@ -307,10 +307,7 @@ async fn run_backup(
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    fn account(n: u64) -> AccountId {
-        AccountId::new(AccountId::FIRST + n).expect("in range")
-    }
+    use crate::machine::tests::account_id;
 
     #[test]
     fn running_and_stalled_restores_do_not_delay_cancellation() {
@@ -318,12 +315,16 @@ mod tests {
         let reason = Some("why".to_owned());
         let stalled = RestoreOutcome { last_error: reason.clone(), ..not_started.clone() };
         let cancelled = RestoreOutcome { failure_reason: reason, ..not_started.clone() };
-        let waiting_restores = vec![(account(1), &stalled), (account(2), &not_started), (account(3), &cancelled)];
-        assert_eq!(select_restores_to_start(waiting_restores.clone(), CONCURRENT_RESTORES_PER_WORKER, 1), [account(3)]);
+        let waiting_restores =
+            vec![(account_id(1), &stalled), (account_id(2), &not_started), (account_id(3), &cancelled)];
+        assert_eq!(
+            select_restores_to_start(waiting_restores.clone(), CONCURRENT_RESTORES_PER_WORKER, 1),
+            [account_id(3)]
+        );
         assert_eq!(select_restores_to_start(waiting_restores.clone(), CONCURRENT_RESTORES_PER_WORKER, 2).len(), 3);
         assert_eq!(
             select_restores_to_start(waiting_restores.clone(), CONCURRENT_RESTORES_PER_WORKER - 2, 1),
-            [account(3), account(2)]
+            [account_id(3), account_id(2)]
         );
         assert_eq!(
             select_restores_to_start(waiting_restores, CONCURRENT_RESTORES_PER_WORKER + CONCURRENT_RESTORE_CLEANUPS, 1),

@@ -255,14 +255,6 @@ impl BackupMaintenance {
 mod tests {
     use super::*;
     use crate::testing::ControlPlaneFixture;
-    use http::Method;
-
-    async fn create_account(fixture: &ControlPlaneFixture, name: &str) -> AccountId {
-        let body =
-            serde_json::from_str(&format!(r#"{{"name": "{name}", "email": "{name}@example.com"}}"#)).expect("JSON");
-        let (_, response) = fixture.call_api(Method::POST, "/v1/accounts", Some(body)).await;
-        response["account_id"].as_str().and_then(|id| id.parse().ok()).expect("an id")
-    }
 
     #[tokio::test]
     async fn accounts_are_read_again_only_when_they_or_the_scopes_change() {
@@ -270,10 +262,10 @@ mod tests {
         let mut maintenance = BackupMaintenance::default();
         let mut accounts_without_backup_record =
             |scope| maintenance.accounts_without_backup_record(&fixture.cx.directory, &[scope]).expect("readable");
-        let first = create_account(&fixture, "ada").await;
+        let first = fixture.create_account("ada").await;
         assert_eq!(accounts_without_backup_record(BackupScope::Cell("c2".parse().expect("a valid name"))), []);
         assert_eq!(accounts_without_backup_record(BackupScope::All), [first]);
-        let second = create_account(&fixture, "bob").await;
+        let second = fixture.create_account("bob").await;
         assert_eq!(accounts_without_backup_record(BackupScope::All), [second]);
     }
 
@@ -281,7 +273,7 @@ mod tests {
     async fn due_backup_is_started_once_per_round() {
         let fixture = ControlPlaneFixture::start().await;
         let mut due = DueBackups::default();
-        let account = create_account(&fixture, "ada").await;
+        let account = fixture.create_account("ada").await;
         let now = fixture.cx.env.clock.wall_time().plus(DUE_CHECK_INTERVAL);
         let take = |due: &mut DueBackups, now| {
             due.update(&fixture.cx.directory, Timestamp(0)).expect("readable");

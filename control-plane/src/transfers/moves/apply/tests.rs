@@ -4,7 +4,7 @@ use crate::{
     directory::{
         command::{Command, CommandOutcome, DisasterRecoveryCommand, Rejection},
         read,
-        record::{CertificateSummary, moves::CopyState},
+        record::moves::CopyState,
     },
     machine::tests::{DirectoryFixture, account_id, cell_id},
     transfers::{backups::command::BackupCommand, moves::command::MoveCommand},
@@ -19,17 +19,7 @@ pub fn fixture() -> DirectoryFixture {
     let mut fixture = DirectoryFixture::with_cells(&["c1", "c2", "c3"], 100).add_cells(&["small"], 1).with_account(1);
     fixture.caller = Some("ada".into());
     for name in ["c1", "c2", "c3", "small"] {
-        let blueprint_hash = "h1".into();
-        let build = "1".into();
-        let digest = "d".into();
-        let certificate_summary = CertificateSummary {
-            blueprint_hash,
-            build,
-            digest,
-            issued_at: Timestamp(0),
-            expires_at: Timestamp(1 << 40),
-        };
-        fixture.apply_ok(Command::CertifyCell { cell: cell_id(name), certificate_summary, document: "{}".into() });
+        fixture.certify(cell_id(name), "h1", "1", Timestamp(1 << 40)).expect("valid");
     }
 
     fixture
@@ -193,11 +183,10 @@ fn drain_finishes_when_last_copy_is_deleted() {
     assert_eq!(fixture.cell_record("c1").state, CellState::Draining);
 }
 
-fn fixture_draining_during_restore() -> DirectoryFixture {
-    let mut fixture = fixture();
-    let at = Timestamp(1);
-    let restore = BackupRestore {
-        account_id: account_id(2),
+/// A restore that starts at the time `at`, from an empty backup of the account in c1.
+pub fn new_restore(account_number: u64, kind: RestoreKind, at: Timestamp) -> BackupRestore {
+    BackupRestore {
+        account_id: account_id(account_number),
         backup_point: BackupPoint {
             at,
             chain: "c".into(),
@@ -207,12 +196,17 @@ fn fixture_draining_during_restore() -> DirectoryFixture {
             bytes: 0,
             written_bytes: 0,
         },
-        kind: RestoreKind::Account { to: Some(cell_id("c2")) },
+        kind,
         skip_damaged: false,
         started_at: at,
         finished_at: None,
         outcome: RestoreOutcome::default(),
-    };
+    }
+}
+
+fn fixture_draining_during_restore() -> DirectoryFixture {
+    let mut fixture = fixture();
+    let restore = new_restore(2, RestoreKind::Account { to: Some(cell_id("c2")) }, Timestamp(1));
 
     fixture.apply_ok(MoveCommand::BeginDrain { cell: cell_id("c2") });
     fixture.apply_ok(BackupCommand::BeginRestore { restore, destination: Some((cell_id("c2"), Epoch(1_001))) });

@@ -1,7 +1,10 @@
 //! Tests of a cutover whose transfer worker dies or overstates its progress.
 
 use super::move_throttle;
-use crate::testing::{ControlPlaneFixture, cell::empty_account_status};
+use crate::testing::{
+    ControlPlaneFixture,
+    cell::{empty_account_status, ok_response},
+};
 use bulkhead_model::{AccountId, CellId, ClaimId, Epoch};
 use bulkhead_transfer::{
     AccountPresence, CellClient, Move, MoveDirectory, MoveEvent, MoveStep, Mover, ProgressStream, TransferWorkers,
@@ -45,23 +48,23 @@ impl MoveDirectory for FakeDirectory {
     }
 }
 
-fn encode_ok(response: impl serde::Serialize) -> Bytes {
-    call::encode(&Ok::<_, TransferFailure>(response))
-}
-
 /// Responds to calls as both the source cell and the target cell. Their digests match, but the target's copy of the
 /// undo log is incomplete.
 fn respond_with_incomplete_undo_log(call: &Call) -> Bytes {
     let presence = AccountPresence::Copy { start_epoch: Epoch(1) };
     let position = Bytes::new();
     if *call == Call::Undo(UndoCall::Status) {
-        encode_ok(UndoStatus::new(position))
+        ok_response(UndoStatus::new(position))
     } else if let Call::Undo(UndoCall::IsComplete { .. }) = call {
-        encode_ok(false)
+        ok_response(false)
     } else if *call == Call::GetDigests {
-        encode_ok(AccountDigests { presence, account: Digest { rows: 0, checksum: [0; 4] }, buckets: BTreeMap::new() })
+        ok_response(AccountDigests {
+            presence,
+            account: Digest { rows: 0, checksum: [0; 4] },
+            buckets: BTreeMap::new(),
+        })
     } else {
-        encode_ok(AccountStatus { position, ..empty_account_status(presence) })
+        ok_response(AccountStatus { position, ..empty_account_status(presence) })
     }
 }
 

@@ -3,7 +3,7 @@
 //! target cell takes over.
 
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;
 
 use super::{command::StandbyCommand, record::UnsentChangePage};
 use crate::{

@@ -14,7 +14,7 @@ use crate::{
     },
 };
 use bulkhead_api::SyncPoint;
-use bulkhead_model::{Epoch, Timestamp, api::control_plane::ResourceAmounts};
+use bulkhead_model::{AccountId, Epoch, Timestamp, api::control_plane::ResourceAmounts};
 use bulkhead_raft_store::Mutation;
 use bulkhead_transfer::MoveEvent;
 
@@ -22,18 +22,26 @@ fn standby_phase(fixture: &DirectoryFixture, name: &str) -> Option<StandbyPhase>
     read::moves::account_copy(&fixture.store, account_id(1), &cell_id(name)).expect("readable")?.standby_phase()
 }
 
-fn record_phase(fixture: &mut DirectoryFixture, name: &str, expected: (u64, StandbyPhase), to: StandbyPhase) {
-    let account = account_id(1);
-    let cell = cell_id(name);
+/// Adds a standby of an account that stores nothing, in a cell without load.
+pub fn add_standby_command(account: AccountId, cell: &str) -> StandbyCommand {
+    let zero = ResourceAmounts::default();
+    StandbyCommand::AddStandby { account, cell: cell_id(cell), observed_load: zero, stored_usage: zero }
+}
+
+/// Changes the phase of a standby that has the `expected` start epoch and phase.
+pub fn phase_command(
+    account: AccountId,
+    cell: &str,
+    expected: (u64, StandbyPhase),
+    to: StandbyPhase,
+) -> StandbyCommand {
+    let cell = cell_id(cell);
     let expected = (Epoch(expected.0), expected.1);
-    fixture.apply_ok(StandbyCommand::RecordStandbyState {
-        account,
-        cell,
-        expected,
-        to,
-        sync_point: None,
-        last_error: None,
-    });
+    StandbyCommand::RecordStandbyState { account, cell, expected, to, sync_point: None, last_error: None }
+}
+
+fn record_phase(fixture: &mut DirectoryFixture, name: &str, expected: (u64, StandbyPhase), to: StandbyPhase) {
+    fixture.apply_ok(phase_command(account_id(1), name, expected, to));
 }
 
 fn fail_over(fixture: &mut DirectoryFixture, to: &str) -> CommandOutcome {
@@ -43,13 +51,7 @@ fn fail_over(fixture: &mut DirectoryFixture, to: &str) -> CommandOutcome {
 /// Returns a directory in which account 1 is in c1, and has a standby in c2.
 fn fixture_with_standby() -> DirectoryFixture {
     let mut fixture = fixture();
-    let zero = ResourceAmounts::default();
-    fixture.apply_ok(StandbyCommand::AddStandby {
-        account: account_id(1),
-        cell: cell_id("c2"),
-        observed_load: zero,
-        stored_usage: zero,
-    });
+    fixture.apply_ok(add_standby_command(account_id(1), "c2"));
 
     record_phase(&mut fixture, "c2", (1, StandbyPhase::Clearing), StandbyPhase::Copying);
     assert!(fail_over(&mut fixture, "c2").is_err(), "the standby is not complete yet");

@@ -1,19 +1,24 @@
 //! Tests of the standby controller and its jobs. In each test, a function (the *script*) responds to the calls to the
 //! cells.
 
-#![expect(clippy::disallowed_methods, reason = "the `json!` macro calls `unwrap`")]
-
 use super::{
     CopyFailure, DeletionSafetyCheck, PendingSyncPoints, StandbyCommand, StandbyMaintainer, StandbyPhase,
     deposed_cells, failovers, observe_standby, read, update_job,
 };
 use crate::{
     dispatch::{JobUpdate, NO_WORKER_ERROR_PREFIX},
-    testing::{ADMIN_TOKEN, ControlPlaneFixture, cell::empty_account_status},
-    transfers::moves::controller::jobs::{self, DueCopies},
+    machine::tests::cell_id,
+    testing::{
+        ADMIN_TOKEN, ControlPlaneFixture,
+        cell::{empty_account_status, ok_response},
+    },
+    transfers::{
+        moves::controller::jobs::{self, DueCopies},
+        standbys::apply::tests::{add_standby_command, phase_command},
+    },
 };
 use bulkhead_api::SyncPoint;
-use bulkhead_model::{AccountId, CellId, Epoch, Timestamp, api::control_plane::ResourceAmounts};
+use bulkhead_model::{AccountId, CellId, Epoch, Timestamp};
 use bulkhead_service::{auth::Token, client::Client, env::Clock};
 use bulkhead_transfer::{
     AccountPresence, CellClient,
@@ -29,8 +34,6 @@ use bulkhead_transfer::{
 use bulkhead_worker::standbys::task::{StandbyReport, UpdateStandby};
 use bytes::Bytes;
 use futures::FutureExt as _;
-use http::Method;
-use serde_json::json;
 use std::{cell::Cell, collections::BTreeMap, time::Duration};
 use tokio::sync::Semaphore;
 
@@ -42,10 +45,6 @@ thread_local! {
     static HAS_SEEN: Cell<bool> = const { Cell::new(false) };
     /// A counter in which a script counts the calls that matter to its test.
     static CALLS: Cell<usize> = const { Cell::new(0) };
-}
-
-fn ok_response(response: impl serde::Serialize) -> Bytes {
-    call::encode(&Ok::<_, TransferFailure>(response))
 }
 
 fn permanent_failure_response(reason: &str) -> Bytes {
@@ -95,34 +94,16 @@ fn respond_in_sync(call: &Call) -> Bytes {
 /// Returns a fixture with an account whose standby is in the phase `Following`. `script` responds for both cells.
 async fn fixture_with_standby(script: fn(&Call) -> Bytes) -> (ControlPlaneFixture, AccountId, CellId) {
     let fixture = ControlPlaneFixture::start().await;
-    let body = json!({ "name": "a", "email": "a@example.com" });
-    let (_, response) = fixture.call_api(Method::POST, "/v1/accounts", Some(body)).await;
-    let account: AccountId = serde_json::from_value(response["account_id"].clone()).expect("an id");
+    let account = fixture.create_account("a").await;
     fixture.add_cell("c2", "eu-west", 100).await;
     HAS_SEEN.set(false);
     CALLS.set(0);
     fixture.fake_cell.lock().transfer_handler = Some(script);
 
-    let cell: CellId = "c2".parse().expect("a valid name");
-    let zero = ResourceAmounts::default();
-    fixture
-        .propose(StandbyCommand::AddStandby { account, cell: cell.clone(), observed_load: zero, stored_usage: zero })
-        .await;
+    fixture.propose(add_standby_command(account, "c2")).await;
+    fixture.propose(phase_command(account, "c2", (1, StandbyPhase::Clearing), StandbyPhase::Following)).await;
 
-    let expected = (Epoch(1), StandbyPhase::Clearing);
-    let to = StandbyPhase::Following;
-    fixture
-        .propose(StandbyCommand::RecordStandbyState {
-            account,
-            cell: cell.clone(),
-            expected,
-            to,
-            sync_point: None,
-            last_error: None,
-        })
-        .await;
-
-    (fixture, account, cell)
+    (fixture, account, cell_id("c2"))
 }
 
 /// Runs one controller step, and asserts that it does not start a rebuild of the standby. Returns whether the standby
@@ -348,20 +329,8 @@ fn respond_with_unsent<const STORES_UNTIL_PRESENT: usize>(call: &Call) -> Bytes 
 async fn convert_deposed_cell(script: fn(&Call) -> Bytes, region: &str) -> Result<StandbyPhase, String> {
     let (fixture, account, cell) = fixture_with_standby(script).await;
     let cx = &fixture.cx;
-    let expected = (Epoch(1), StandbyPhase::Following);
-    let to = StandbyPhase::Deposed;
     fixture.propose(StandbyCommand::SetRegions { account, regions: vec![region.into()] }).await;
-
-    fixture
-        .propose(StandbyCommand::RecordStandbyState {
-            account,
-            cell: cell.clone(),
-            expected,
-            to,
-            sync_point: None,
-            last_error: None,
-        })
-        .await;
+    fixture.propose(phase_command(account, "c2", (1, StandbyPhase::Following), StandbyPhase::Deposed)).await;
 
     let deposed_client = cx.cell_admin.transfer_client(&cell, account).await.expect("known").expect("running");
     let serving_client =

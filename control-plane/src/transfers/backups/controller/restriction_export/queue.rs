@@ -86,21 +86,18 @@ impl ExportQueue {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::machine::tests::account_id;
     use bulkhead_service::env::Clock;
-
-    fn account(number: u64) -> AccountId {
-        AccountId::new(AccountId::FIRST + number).expect("in range")
-    }
 
     #[test]
     fn new_revocation_does_not_wait_for_other_accounts() {
         let mut queue = ExportQueue::default();
-        (0..1_000).for_each(|number| queue.add(account(number), Timestamp(5)));
-        queue.add(account(700), Timestamp(6));
+        (0..1_000).for_each(|number| queue.add(account_id(number), Timestamp(5)));
+        queue.add(account_id(700), Timestamp(6));
 
         let accounts = queue.due_accounts(Clock::system().now());
 
-        assert_eq!((accounts.first(), accounts.len()), (Some(&account(700)), RESTRICTION_EXPORT_BATCH));
+        assert_eq!((accounts.first(), accounts.len()), (Some(&account_id(700)), RESTRICTION_EXPORT_BATCH));
     }
 
     #[test]
@@ -110,7 +107,7 @@ mod tests {
         let mut write_times = Vec::new();
         for second in (0..100).chain(200..202) {
             let now = started_at + Duration::from_secs(second);
-            queue.add(account(0), Timestamp(second));
+            queue.add(account_id(0), Timestamp(second));
             for account in queue.due_accounts(now) {
                 queue.record_result(account, Ok(true), now);
                 write_times.push(second);
@@ -125,18 +122,18 @@ mod tests {
         let started_at = Clock::system().now();
         let error = BackupError::Unavailable("down".into());
         let mut queue = ExportQueue::default();
-        queue.add(account(0), Timestamp(2));
-        queue.add(account(1), Timestamp(1));
+        queue.add(account_id(0), Timestamp(2));
+        queue.add(account_id(1), Timestamp(1));
 
-        queue.record_result(account(0), Err(error.clone()), started_at);
-        assert_eq!((queue.due_accounts(started_at), queue.persistent_error(started_at)), (vec![account(1)], None));
+        queue.record_result(account_id(0), Err(error.clone()), started_at);
+        assert_eq!((queue.due_accounts(started_at), queue.persistent_error(started_at)), (vec![account_id(1)], None));
 
         let later = started_at + STALL_REPORT_AFTER;
-        assert_eq!(queue.due_accounts(later), [account(0), account(1)]);
-        queue.record_result(account(0), Err(error.clone()), later);
+        assert_eq!(queue.due_accounts(later), [account_id(0), account_id(1)]);
+        queue.record_result(account_id(0), Err(error.clone()), later);
         assert_eq!(queue.persistent_error(later), Some(&error));
 
-        queue.record_result(account(0), Ok(false), later);
-        assert_eq!((queue.due_accounts(later), queue.persistent_error(later)), (vec![account(1)], None));
+        queue.record_result(account_id(0), Ok(false), later);
+        assert_eq!((queue.due_accounts(later), queue.persistent_error(later)), (vec![account_id(1)], None));
     }
 }
