@@ -48,8 +48,18 @@ pub fn command_line(pid: u32) -> Option<Vec<String>> {
 
 /// Returns the resident memory of process `pid`, in bytes.
 pub fn resident_bytes(pid: u32) -> Option<u64> {
-    let status = fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
-    let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"))?;
+    read_size_field(&format!("/proc/{pid}/status"), "VmRSS:")
+}
+
+/// Returns the most resident memory that process `pid` has had, in bytes.
+pub fn peak_resident_bytes(pid: u32) -> Option<u64> {
+    read_size_field(&format!("/proc/{pid}/status"), "VmHWM:")
+}
+
+/// Reads a line such as `VmRSS: 1024 kB` from a file of the kernel, and returns the size in bytes.
+fn read_size_field(file: &str, label: &str) -> Option<u64> {
+    let text = fs::read_to_string(file).ok()?;
+    let line = text.lines().find_map(|line| line.strip_prefix(label))?;
     line.split_ascii_whitespace().next()?.parse::<u64>().ok().map(|kib| kib << 10)
 }
 
@@ -62,9 +72,7 @@ pub fn cpu_model() -> Option<String> {
 
 /// The machine's memory in bytes.
 pub fn memory_bytes() -> Option<u64> {
-    let text = fs::read_to_string("/proc/meminfo").ok()?;
-    let line = text.lines().find_map(|line| line.strip_prefix("MemTotal:"))?;
-    line.split_ascii_whitespace().next()?.parse::<u64>().ok().map(|kib| kib << 10)
+    read_size_field("/proc/meminfo", "MemTotal:")
 }
 
 /// The kernel release.

@@ -51,7 +51,8 @@ pub fn reject_all(listener: TcpListener) -> BoxFuture<'static, ()> {
     Box::pin(serve_connections(listener, slow_down))
 }
 
-async fn serve_connections<A, E>(
+/// Passes every request on `listener` to `handler` until cancelled.
+pub async fn serve_connections<A, E>(
     listener: TcpListener,
     handler: impl Fn(Request<Incoming>) -> A + Clone + Send + 'static,
 ) where

@@ -8,10 +8,12 @@ use bulkhead_cell_chunks::{
     disk::{Disk, DiskFile, RealDisk},
     payload::{Chunk, Payload},
 };
+use bulkhead_loadtest::latency::LatencyHistogram;
 use bulkhead_model::{AccountId, NodeId};
 use bulkhead_service::Env;
 use bytes::Bytes;
 use clap::Parser;
+use parking_lot::Mutex;
 use std::{
     io::{self, IoSlice},
     path::PathBuf,
@@ -76,29 +78,21 @@ async fn measure(arguments: &Arguments, chunk_bytes: u32, writers: usize) -> any
     env.rng.fill(&mut random_data);
 
     let random_data = Bytes::from(random_data);
-    let writer_futures = (0..writers).map(|writer| {
-        let store = Arc::clone(&store);
-        let env = env.clone();
-        let random_data = random_data.clone();
-        async move {
-            let mut latencies = Vec::new();
-            while env.clock.now() < deadline {
-                let put_started_at = env.clock.now();
-                let blob_number = ((writer as u64) << 32) | latencies.len() as u64;
-                put(&store, &env, blob_number, random_data.clone()).await?;
-                latencies.push(env.clock.now().duration_since(put_started_at));
-            }
-            anyhow::Ok(latencies)
+    let latencies = Mutex::new(LatencyHistogram::default());
+    let write = async |writer: u64| {
+        let mut blob_number = writer << 32;
+        while env.clock.now() < deadline {
+            let put_started_at = env.clock.now();
+            put(&store, &env, blob_number, random_data.clone()).await?;
+            latencies.lock().record(env.clock.now() - put_started_at);
+            blob_number += 1;
         }
-    });
-
-    let mut latencies = Vec::new();
-    for writer_result in futures::future::join_all(writer_futures).await {
-        latencies.extend(writer_result?);
-    }
+        anyhow::Ok(())
+    };
+    futures::future::try_join_all((0..writers as u64).map(write)).await?;
 
     let seconds = env.clock.now().duration_since(started_at).as_secs_f64();
-    report(chunk_bytes, writers, seconds, latencies, disk.syncs.load(Ordering::Relaxed));
+    report(chunk_bytes, writers, seconds, &latencies.into_inner(), disk.syncs.load(Ordering::Relaxed));
     store.shutdown().await;
     std::fs::remove_dir_all(&arguments.dir)?;
     Ok(())
@@ -110,20 +104,15 @@ async fn put(store: &LocalStore, env: &Env, blob_number: u64, data: Bytes) -> an
     Ok(store.put(chunk, env.clock.now() + Duration::from_secs(30)).await?)
 }
 
-fn report(chunk_bytes: u32, writers: usize, seconds: f64, mut latencies: Vec<Duration>, syncs: u64) {
-    latencies.sort_unstable();
-    let percentile_ms = |percent: usize| {
-        latencies.get(latencies.len() * percent / 100).map_or(0.0, |latency| latency.as_secs_f64() * 1e3)
-    };
-    let put_count = latencies.len() as f64;
-
+fn report(chunk_bytes: u32, writers: usize, seconds: f64, latencies: &LatencyHistogram, syncs: u64) {
+    let put_count = latencies.count() as f64;
     println!(
         "{:>6}KiB {writers:>8} {:>9.0} {:>9.1} {:>9.2} {:>9.2} {:>11.3}",
         chunk_bytes >> 10,
         put_count / seconds,
         put_count * f64::from(chunk_bytes) / seconds / f64::from(1 << 20),
-        percentile_ms(50),
-        percentile_ms(99),
+        latencies.quantile_ms(0.5),
+        latencies.quantile_ms(0.99),
         syncs as f64 / put_count,
     );
 }

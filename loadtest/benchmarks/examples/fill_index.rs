@@ -5,13 +5,14 @@
 //! bypasses consensus, and an interrupted run leaves the nodes inconsistent. Use it only on a fleet that is deleted
 //! after the measurement.
 
+mod index_commands;
+
 use anyhow::{Context as _, bail, ensure};
 use bulkhead_cell::config::Config;
 use bulkhead_cell_chunks::disk::RealDisk;
 use bulkhead_cell_index::{
     apply::IndexStateMachine,
-    command::{Command, CommandEnvelope, CommandResponse, Outcome, PutObject, WriteCondition},
-    format,
+    command::{Command, CommandEnvelope, CommandResponse, PutObject, WriteCondition},
     record::{BlobId, BucketId, Etag, Layout, Object},
     view::IndexView,
 };
@@ -19,10 +20,10 @@ use bulkhead_cell_ops::encryption::{
     Keyring, UnwrappedAccountKey,
     blocks::{BlobCipher, ChunkPosition},
 };
+use bulkhead_loadtest::workload::ObjectContent;
 use bulkhead_raft_store::unreplicated::UnreplicatedStore;
 use clap::Parser;
 use md5::{Digest as _, Md5};
-use sha2::Sha256;
 use std::{
     fs,
     path::{Path, PathBuf},
@@ -143,18 +144,7 @@ fn apply(
     commands: impl IntoIterator<Item = Command>,
 ) -> anyhow::Result<Vec<CommandResponse>> {
     let last_command_time = IndexView::new(store.view()).last_command_time()?;
-    let encode = |command| {
-        format::encode(&CommandEnvelope {
-            proposed_at: last_command_time,
-            request_id: None,
-            routed_account_and_epoch: None,
-            request_details: None,
-            command,
-        })
-        .into()
-    };
-    let outcomes = store.apply(commands.into_iter().map(encode))?;
-    outcomes.iter().map(|outcome| Ok(format::decode::<Outcome>(outcome)??)).collect()
+    index_commands::apply(store, commands.into_iter().map(|command| CommandEnvelope::new(last_command_time, command)))
 }
 
 struct BenchmarkBucket {
@@ -209,19 +199,12 @@ impl BenchmarkBucket {
     }
 }
 
-/// Returns the key and the body that `bulkhead-loadtest growth` generates for an object number. The cell's crates must
-/// not depend on the load test, so this function duplicates its formula. The load test's GETs fail if the two differ.
+/// Returns the key and the body that `bulkhead-loadtest growth` generates for an object number. Its GETs fail if the
+/// two differ.
 fn generate_object(number: u64, len: usize) -> (String, Vec<u8>) {
     const HASH_MULTIPLIER: u64 = 0x9E37_79B9_7F4A_7C15;
     let key = format!("objects/{:016x}", number.wrapping_mul(HASH_MULTIPLIER));
-    let digest = Sha256::new().chain_update(1_u64.to_le_bytes()).chain_update(&key).finalize();
-    let seed = u64::from_le_bytes(std::array::from_fn(|index| digest[index]));
-    let splitmix64 = |index: u64| {
-        let mut z = seed.wrapping_add(index.wrapping_mul(HASH_MULTIPLIER));
-        z = (z ^ (z >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);
-        z = (z ^ (z >> 27)).wrapping_mul(0x94D0_49BB_1331_11EB);
-        (z ^ (z >> 31)).to_le_bytes()
-    };
-
-    (key, (0..).flat_map(splitmix64).take(len).collect())
+    let mut body = vec![0; len];
+    ObjectContent::new(&key, 1, len as u64).fill(0, &mut body);
+    (key, body)
 }

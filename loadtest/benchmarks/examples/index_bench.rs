@@ -4,23 +4,23 @@
 //! node, but there is no network, no Raft log and no other node. The same number of requests, for random keys, is
 //! measured at each index size.
 
+mod index_commands;
+
 use anyhow::{Context as _, ensure};
 use bulkhead_cell_index::{
     apply::IndexStateMachine,
-    command::{Command, CommandEnvelope, CommandResponse, Outcome, PutObject, WriteCondition},
+    command::{Command, CommandEnvelope, CommandResponse, PutObject},
     feed::FeedCommand,
-    format,
     list::ListQuery,
     record::{BlobId, BucketId, ContentHeaders, Etag, Layout, UploadEpoch},
-    version::VersionAttributes,
     view::IndexView,
 };
 use bulkhead_cell_limits::{LEGACY_OUTCOMES_MAX, OUTCOME_RETENTION_TICKS};
-use bulkhead_index_testing::{account, create_bucket, put_account};
+use bulkhead_index_testing::{account, build_put, create_bucket, put_account};
+use bulkhead_loadtest::machine;
 use bulkhead_model::{Blueprint, NodeId, RequestId, Timestamp};
 use bulkhead_raft_store::unreplicated::{BlocksRead, StoreMemoryUsage, UnreplicatedStore};
 use bulkhead_service::env::Rng;
-use bytes::Bytes;
 use clap::Parser;
 use std::{path::PathBuf, sync::Arc};
 
@@ -128,11 +128,7 @@ fn measure_cost(requests: u64, run: impl FnOnce(u64) -> anyhow::Result<()>) -> a
 
 /// The CPU time of this process.
 fn process_cpu_time_ms() -> anyhow::Result<u64> {
-    let stat = std::fs::read_to_string("/proc/self/stat")?;
-    let (_, fields_after_name) = stat.rsplit_once(')').context("the kernel shows the program's name in brackets")?;
-    let ticks = fields_after_name.split_whitespace().skip(11).take(2).map(str::parse::<u64>);
-    // The kernel reports CPU time in hundredths of a second.
-    Ok(ticks.sum::<Result<u64, _>>()? * 10)
+    Ok(machine::process_stats(std::process::id()).context("cannot read the CPU time")?.cpu_millis)
 }
 
 /// The index of one node, with one bucket.
@@ -168,38 +164,24 @@ impl BenchIndex {
             vec![put_account(0, 1), Command::OpenUploadEpoch { node: NodeId(1) }, create_bucket(BUCKET, 0, 1)];
         let outcomes = index.apply(commands)?;
 
-        let [
-            CommandResponse::Ok,
-            CommandResponse::UploadEpochOpened { epoch: upload_epoch },
-            CommandResponse::BucketCreated { bucket },
-        ] = outcomes.as_slice()
+        let [_, CommandResponse::UploadEpochOpened { epoch }, CommandResponse::BucketCreated { bucket }] = outcomes[..]
         else {
-            anyhow::bail!("account, epoch and bucket are made, not {outcomes:?}")
+            anyhow::bail!("unexpected outcomes of the setup: {outcomes:?}")
         };
 
-        index.upload_epoch = *upload_epoch;
-        index.bucket = *bucket;
+        index.upload_epoch = epoch;
+        index.bucket = bucket;
         Ok(index)
     }
 
     /// Applies commands as one batch. Fails if any command is rejected.
     fn apply(&mut self, commands: Vec<Command>) -> anyhow::Result<Vec<CommandResponse>> {
-        let encode_command = |command| {
-            let request_id = Some(RequestId(self.rng.u128()));
-            let proposed_at = Timestamp(1_750_000_000_000 + self.put_count);
-            Bytes::from(format::encode(&CommandEnvelope {
-                proposed_at,
-                request_id,
-                routed_account_and_epoch: None,
-                request_details: None,
-                command,
-            }))
+        let proposed_at = Timestamp(1_750_000_000_000 + self.put_count);
+        let envelope = |command| CommandEnvelope {
+            request_id: Some(RequestId(self.rng.u128())),
+            ..CommandEnvelope::new(proposed_at, command)
         };
-
-        let commands: Vec<Bytes> = commands.into_iter().map(encode_command).collect();
-        let outcomes = self.store.apply(commands)?;
-        let outcomes = outcomes.iter().map(|outcome| anyhow::Ok(format::decode::<Outcome>(outcome)??));
-        outcomes.collect()
+        index_commands::apply(&mut self.store, commands.into_iter().map(envelope))
     }
 
     /// PUTs new objects until the bucket contains `objects` objects.
@@ -227,19 +209,11 @@ impl BenchIndex {
             self.put_count += 1;
             let mut body = vec![0; BODY_BYTES];
             body[..8].copy_from_slice(&self.put_count.to_le_bytes());
+            let layout = Layout::Inline(BlobId { epoch: self.upload_epoch, number: self.put_count });
             Command::PutObject(PutObject {
-                bucket: self.bucket,
-                key: key(object_number),
-                condition: WriteCondition::default(),
-                len: BODY_BYTES as u64,
                 etag: Etag { md5: self.rng.u128().to_le_bytes(), part_count: None },
-                checksum: None,
                 headers: ContentHeaders { content_type: Some("binary/octet-stream".into()), ..Default::default() },
-                layout: Layout::Inline(BlobId { epoch: self.upload_epoch, number: self.put_count }),
-                body: Some(body.into()),
-                attributes: VersionAttributes::default(),
-                encryption: None,
-                assumes_no_default_kms_key: false,
+                ..build_put(self.bucket, &key(object_number), 0, BODY_BYTES as u64, layout, Some(body.into()))
             })
         };
 

@@ -10,6 +10,7 @@ use bulkhead_cell_chunks::{
     extent::ExtentId,
     format::{ExtentHeader, FooterEntry, PAGE_BYTES, RecordHeader, encode_footer, record_bytes},
 };
+use bulkhead_loadtest::machine;
 use bulkhead_model::{AccountId, NodeId};
 use bulkhead_service::Env;
 use clap::Parser;
@@ -61,6 +62,7 @@ async fn main() -> anyhow::Result<()> {
         ChunkDirectories { first_dir: dirs.remove(0), additional_dirs: dirs, first_dir_accepts_writes: true };
     let disk_factory =
         slow_disk_factory(DiskSpeed { bytes_per_second, seek_time: Duration::from_millis(seek_ms) }, env.clone());
+    let resident_bytes = || machine::resident_bytes(std::process::id()).context("cannot read the memory use");
     let memory_before = resident_bytes()?;
     let started_at = env.clock.now();
     let store = LocalStore::open_disks(CONFIG, directories, disk_factory, &env).await?;
@@ -105,10 +107,4 @@ fn slow_disk_factory(speed: DiskSpeed, env: Env) -> DiskFactory {
         io_simulator.set_speed(Some(speed));
         Arc::new(SlowDisk::new(Arc::new(RealDisk::open(dir).expect("the directory was just created")), io_simulator))
     })
-}
-
-fn resident_bytes() -> anyhow::Result<u64> {
-    let status = fs::read_to_string("/proc/self/status")?;
-    let kibibytes = status.lines().find_map(|line| line.strip_prefix("VmRSS:")?.strip_suffix("kB"));
-    Ok(kibibytes.context("the kernel does not report VmRSS")?.trim().parse::<u64>()? << 10)
 }

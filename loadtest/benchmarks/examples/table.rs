@@ -5,6 +5,7 @@
 //! caches.
 
 use anyhow::{Context as _, ensure};
+use bulkhead_loadtest::machine;
 use bulkhead_model::{
     AccessKeyId, AccountId, Epoch, NodeId, RoutingTable,
     routing::{AccountRoute, NodeRoute, RoutingChange, VersionedChange, binary},
@@ -46,7 +47,8 @@ fn main() -> anyhow::Result<()> {
         measure_and_print_row(&env, accounts, arguments.lookups)?;
     }
 
-    println!("\nmost memory the process had: {} MiB (two tables, while the last was loaded)", peak_memory_mib()?);
+    let peak_bytes = machine::peak_resident_bytes(std::process::id()).context("cannot read the memory use")?;
+    println!("\nmost memory the process had: {} MiB (two tables, while the last was loaded)", peak_bytes >> 20);
     Ok(())
 }
 
@@ -71,7 +73,7 @@ fn measure_and_print_row(env: &Env, accounts: u64, lookups: u64) -> anyhow::Resu
     ensure!(decode_result? == table, "the fetched table differs from the published one");
     let one_change_time = measure_bucket_additions(env, &mut table, 1)?;
     let thousand_changes_time = measure_bucket_additions(env, &mut table, 1_000)?;
-    let LookupNanos { bucket, unknown_bucket, key, account } = measure_lookups(env, &table, accounts, lookups)?;
+    let [bucket, unknown_bucket, key, account] = measure_lookups(env, &table, accounts, lookups)?;
     let mib = |bytes: u64| bytes as f64 / f64::from(1 << 20);
 
     println!(
@@ -162,53 +164,34 @@ fn measure_bucket_additions(env: &Env, table: &mut RoutingTable, count: u64) -> 
     durations.get(5).copied().context("eleven were made")
 }
 
-struct LookupNanos {
-    bucket: f64,
-    unknown_bucket: f64,
-    key: f64,
-    account: f64,
-}
-
-/// Measures the nanoseconds per lookup of random entries. The names are generated before the timing starts.
-fn measure_lookups(env: &Env, table: &RoutingTable, accounts: u64, lookups: u64) -> anyhow::Result<LookupNanos> {
+/// Measures the nanoseconds per lookup of a random bucket, unknown bucket, key and account. The names are generated
+/// before the timing starts.
+fn measure_lookups(env: &Env, table: &RoutingTable, accounts: u64, lookups: u64) -> anyhow::Result<[f64; 4]> {
     let rng = Rng::from_seed(1);
-    let per_lookup = |elapsed: Duration| elapsed.as_nanos() as f64 / lookups as f64;
-    let random_indexes = |bound: u64| (0..lookups).map(|_| rng.below(bound)).collect::<Vec<_>>();
-    let names: Vec<_> = random_indexes(accounts * BUCKETS_PER_ACCOUNT).into_iter().map(bucket).collect();
-    let (bucket_time, hits) =
-        timed(env, || names.iter().filter(|name| table.buckets.get(black_box(name.as_str())).is_some()).count());
-    ensure!(hits as u64 == lookups, "{hits} of {lookups} buckets were found");
+    let random_indexes = |bound: u64| Vec::from_iter((0..lookups).map(|_| rng.below(bound))).into_iter();
+    let names: Vec<_> = random_indexes(accounts * BUCKETS_PER_ACCOUNT).map(bucket).collect();
+    let bucket_nanos = time_lookups(env, &names, |name| table.buckets.get(name.as_str()).is_some())?;
 
     let names: Vec<_> = names.into_iter().map(|name| format!("{name}x")).collect();
-    let (unknown_bucket_time, hits) =
-        timed(env, || names.iter().filter(|name| table.buckets.get(black_box(name.as_str())).is_some()).count());
-    ensure!(hits == 0, "{hits} buckets were found that do not exist");
+    let unknown_bucket_nanos = time_lookups(env, &names, |name| table.buckets.get(name.as_str()).is_none())?;
 
-    let keys = random_indexes(accounts * KEYS_PER_ACCOUNT).into_iter().map(key).collect::<anyhow::Result<Vec<_>>>()?;
-    let (key_time, hits) = timed(env, || keys.iter().filter(|key| table.keys.get(black_box(*key)).is_some()).count());
-    ensure!(hits as u64 == lookups, "{hits} of {lookups} keys were found");
+    let keys = random_indexes(accounts * KEYS_PER_ACCOUNT).map(key).collect::<anyhow::Result<Vec<_>>>()?;
+    let key_nanos = time_lookups(env, &keys, |key| table.keys.get(key).is_some())?;
 
-    let ids = random_indexes(accounts).into_iter().map(account).collect::<anyhow::Result<Vec<_>>>()?;
-    let (account_time, hits) =
-        timed(env, || ids.iter().filter(|id| table.accounts.get(black_box(*id)).is_some()).count());
-    ensure!(hits as u64 == lookups, "{hits} of {lookups} accounts were found");
-    Ok(LookupNanos {
-        bucket: per_lookup(bucket_time),
-        unknown_bucket: per_lookup(unknown_bucket_time),
-        key: per_lookup(key_time),
-        account: per_lookup(account_time),
-    })
+    let ids = random_indexes(accounts).map(account).collect::<anyhow::Result<Vec<_>>>()?;
+    let account_nanos = time_lookups(env, &ids, |id| table.accounts.get(id).is_some())?;
+    Ok([bucket_nanos, unknown_bucket_nanos, key_nanos, account_nanos])
+}
+
+/// Returns the nanoseconds per lookup. `look_up` returns whether it got the expected result.
+fn time_lookups<T>(env: &Env, names: &[T], look_up: impl Fn(&T) -> bool) -> anyhow::Result<f64> {
+    let (elapsed, wrong_count) = timed(env, || names.iter().filter(|name| !look_up(black_box(*name))).count());
+    ensure!(wrong_count == 0, "{wrong_count} of {} lookups had the wrong result", names.len());
+    Ok(elapsed.as_nanos() as f64 / names.len() as f64)
 }
 
 fn timed<T>(env: &Env, run: impl FnOnce() -> T) -> (Duration, T) {
     let started_at = env.clock.now();
     let value = run();
     (env.clock.now().saturating_duration_since(started_at), value)
-}
-
-fn peak_memory_mib() -> anyhow::Result<u64> {
-    let status = std::fs::read_to_string("/proc/self/status")?;
-    let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:")).context("the kernel says no VmHWM")?;
-    let kib: u64 = line.trim().trim_end_matches(" kB").parse()?;
-    Ok(kib >> 10)
 }

@@ -4,10 +4,12 @@
 //! shows only that none of the index's limits rejects writes at this rate. It does not show that this machine reaches
 //! the rate.
 
+mod index_commands;
+
 use anyhow::{Context as _, bail, ensure};
 use bulkhead_cell_index::{
     apply::IndexStateMachine,
-    command::{Command, CommandEnvelope, CommandResponse, Outcome},
+    command::{Command, CommandEnvelope, CommandResponse},
     format, keys,
 };
 use bulkhead_cell_limits::{OUTCOME_RETENTION_TICKS, TICK_INTERVAL, TICK_POLL_INTERVAL};
@@ -50,19 +52,12 @@ impl Node {
         commands: impl IntoIterator<Item = Command>,
     ) -> anyhow::Result<Vec<CommandResponse>> {
         let proposed_at = Timestamp(START_TIME.0 + simulated_second * 1_000);
-        let outcomes = self.store.apply(commands.into_iter().map(|command| {
+        let envelopes = commands.into_iter().map(|command| {
             let request_id = matches!(command, Command::PutObject(_)).then(|| RequestId(self.rng.u128()));
-            format::encode(&CommandEnvelope {
-                proposed_at,
-                request_id,
-                routed_account_and_epoch: None,
-                request_details: None,
-                command,
-            })
-            .into()
-        }))?;
-        let rejection_message = || format!("a write was refused after {simulated_second} simulated seconds");
-        outcomes.iter().map(|outcome| format::decode::<Outcome>(outcome)?.with_context(rejection_message)).collect()
+            CommandEnvelope { request_id, ..CommandEnvelope::new(proposed_at, command) }
+        });
+        index_commands::apply(&mut self.store, envelopes)
+            .with_context(|| format!("a write was refused after {simulated_second} simulated seconds"))
     }
 }
 

@@ -2,14 +2,14 @@
 //! the scenarios pass with a correct store and fail with a defective one.
 
 use bulkhead_loadtest::{
-    client::{Credentials, S3Target},
+    client::{Credentials, Payload, S3Target},
     load::LoadAccount,
+    null_server,
 };
 use bytes::Bytes;
 use http::{Method, Request, Response, StatusCode};
-use http_body_util::{BodyExt, Full};
-use hyper::{body::Incoming, server::conn::http1, service::service_fn};
-use hyper_util::rt::TokioIo;
+use http_body_util::BodyExt;
+use hyper::body::Incoming;
 use parking_lot::Mutex;
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -17,7 +17,7 @@ use std::{
     fmt::Write as _,
     sync::Arc,
 };
-use tokio::{net::TcpListener, task::JoinSet};
+use tokio::task::JoinSet;
 
 /// A defect of the fake store. `OmitFromListing` and `IgnorePreconditions` affect every request. The others affect one
 /// in [`REQUESTS_PER_DEFECT`] requests.
@@ -64,25 +64,15 @@ impl FakeStore {
 
     /// Starts a store that listens on a free loopback port until it is dropped.
     pub async fn start(defect: Defect) -> Self {
-        let listener = TcpListener::bind("127.0.0.1:0").await.expect("a loopback port is free");
-        let endpoint = format!("http://{}", listener.local_addr().expect("it is bound"));
+        let (listener, address) = null_server::listen(0).await.expect("a loopback port is free");
+        let endpoint = format!("http://{address}");
         let credentials =
             Credentials { access_key_id: "A".into(), secret_access_key: "s".into(), region: "us-east-1".into() };
         let target = Arc::new(S3Target::new(&endpoint, credentials).expect("the endpoint is valid"));
         let store = Arc::new(Mutex::new(Store::default()));
+
         let mut server = JoinSet::new();
-
-        server.spawn(async move {
-            let mut connections = JoinSet::new();
-            while let Ok((stream, _)) = listener.accept().await {
-                let store = store.clone();
-                connections.spawn(async move {
-                    let service = service_fn(|request| serve(request, store.clone(), defect));
-                    let _ = http1::Builder::new().serve_connection(TokioIo::new(stream), service).await;
-                });
-            }
-        });
-
+        server.spawn(null_server::serve_connections(listener, move |request| serve(request, store.clone(), defect)));
         Self { target, _server: server }
     }
 }
@@ -91,7 +81,7 @@ async fn serve(
     request: Request<Incoming>,
     store: Arc<Mutex<Store>>,
     defect: Defect,
-) -> Result<Response<Full<Bytes>>, Infallible> {
+) -> Result<Response<Payload>, Infallible> {
     let (head, body) = request.into_parts();
     let body = body.collect().await.map(|body| body.to_bytes()).unwrap_or_default();
     let header = |name: &str| head.headers.get(name).and_then(|value| value.to_str().ok()).map(str::to_owned);
@@ -131,7 +121,7 @@ async fn serve(
         }
         Method::DELETE => {
             store.objects.remove(key);
-            Response::builder().status(204).body(Full::default()).expect("the response is valid")
+            Response::builder().status(204).body(Payload::Empty).expect("the response is valid")
         }
         _ => match read(&store, key, defect, should_inject_defect) {
             Some(object) => object_response(&object.etag, &object.version, object.bytes),
@@ -156,7 +146,7 @@ fn read(store: &Store, key: &str, defect: Defect, should_inject_defect: bool) ->
 
 /// Handles a listing request. Returns at most `max-keys` keys that match the prefix and follow the continuation token,
 /// or their common prefixes if there is a delimiter.
-fn list(store: &Store, query: &str, defect: Defect) -> Response<Full<Bytes>> {
+fn list(store: &Store, query: &str, defect: Defect) -> Response<Payload> {
     let parameter = |name: &str| {
         let pairs = query.split('&').filter_map(|pair| pair.split_once('='));
         let value = pairs.into_iter().find(|(key, _)| *key == name)?.1;
@@ -196,16 +186,16 @@ fn list(store: &Store, query: &str, defect: Defect) -> Response<Full<Bytes>> {
     ok_response((xml + "</ListBucketResult>").into())
 }
 
-fn ok_response(body: Bytes) -> Response<Full<Bytes>> {
-    Response::new(Full::new(body))
+fn ok_response(body: Bytes) -> Response<Payload> {
+    Response::new(Payload::Bytes(body))
 }
 
-fn object_response(etag: &str, version: &str, body: Bytes) -> Response<Full<Bytes>> {
+fn object_response(etag: &str, version: &str, body: Bytes) -> Response<Payload> {
     let builder = Response::builder().header("etag", etag).header("x-amz-meta-version", version);
-    builder.body(Full::new(body)).expect("both headers are printable")
+    builder.body(Payload::Bytes(body)).expect("both headers are printable")
 }
 
-fn error_response(status: StatusCode, code: &str) -> Response<Full<Bytes>> {
+fn error_response(status: StatusCode, code: &str) -> Response<Payload> {
     let body = format!("<Error><Code>{code}</Code><Message></Message></Error>");
-    Response::builder().status(status).body(Full::new(body.into())).expect("the response is valid")
+    Response::builder().status(status).body(Payload::Bytes(body.into())).expect("the response is valid")
 }

@@ -71,29 +71,14 @@ fn print_report(year_stats: &YearStats) {
     println!("cells an ideal packing needs        {}", last_day.min_required_cells);
     println!("cells closed at their soft limit    {}", last_day.closed_cells);
 
-    println!(
-        "fill of closed cells, scarcest      p5 {}  median {}  p95 {}  fullest {}",
-        percent(last_day.closed_cell_usage.p5),
-        percent(last_day.closed_cell_usage.median),
-        percent(last_day.closed_cell_usage.p95),
-        percent(last_day.closed_cell_usage.max)
-    );
-
-    println!(
-        "bytes of closed cells               p5 {}  median {}  p95 {}  fullest {}",
-        percent(last_day.closed_cell_byte_usage.p5),
-        percent(last_day.closed_cell_byte_usage.median),
-        percent(last_day.closed_cell_byte_usage.p95),
-        percent(last_day.closed_cell_byte_usage.max)
-    );
-
-    println!(
-        "bytes once all have grown           p5 {}  median {}  p95 {}  fullest {}",
-        percent(year_stats.closed_cell_final_byte_usage.p5),
-        percent(year_stats.closed_cell_final_byte_usage.median),
-        percent(year_stats.closed_cell_final_byte_usage.p95),
-        percent(year_stats.closed_cell_final_byte_usage.max)
-    );
+    for (label, usage) in [
+        ("fill of closed cells, scarcest", last_day.closed_cell_usage),
+        ("bytes of closed cells", last_day.closed_cell_byte_usage),
+        ("bytes once all have grown", year_stats.closed_cell_final_byte_usage),
+    ] {
+        let [p5, median, p95, max] = [usage.p5, usage.median, usage.p95, usage.max].map(percent);
+        println!("{label:<36}p5 {p5}  median {median}  p95 {p95}  fullest {max}");
+    }
 
     println!("cells over 100% once all have grown {}", year_stats.overfull_cells);
     println!(

@@ -11,6 +11,7 @@ use bulkhead_api::{
     ControlPlaneStatus, FleetOverview, RecoveryStatus,
     health::{HealthReport, ProblemKind},
 };
+use bulkhead_loadtest::machine;
 use bulkhead_model::api::{
     cell::CELL_SUMMARY,
     control_plane::{ClaimBucket, ClaimResponse},
@@ -97,7 +98,7 @@ impl Bench {
         print_duration("restore --from-cells", recovery_time.await?);
         let status: ControlPlaneStatus = self.processes.get("/v1/status").await?;
         ensure!(status.accounts == Some(accounts as u64), "{:?} accounts were restored", status.accounts);
-        println!("  {:<44}{} MiB", "peak memory of the restore", self.processes.control_plane_memory_mib("VmHWM:")?);
+        print_memory("peak memory of the restore", self.processes.control_plane_stat(machine::peak_resident_bytes)?);
         self.processes.start("router")?;
         self.retry_until_ok(10 * TIMEOUT, async || self.processes.router_table_version(&self.fleet).await.map(drop))
             .await?;
@@ -180,7 +181,7 @@ impl Bench {
             (self.processes.control_plane_cpu_time()? - cpu_before).div_duration_f64(duration)
         );
 
-        println!("  {:<44}{} MiB", "resident memory", self.processes.control_plane_memory_mib("VmRSS:")?);
+        print_memory("resident memory", self.processes.control_plane_stat(machine::resident_bytes)?);
         let (summary_gap, probe_gap) = take_longest_gaps();
         let calls = self.fleet.call_counts.lock().clone();
         print_duration("longest gap between summaries of a cell", summary_gap);
@@ -266,4 +267,8 @@ impl Bench {
 
 fn print_duration(name: &str, duration: Duration) {
     println!("  {name:<44}{:.3} s", duration.as_secs_f64());
+}
+
+fn print_memory(name: &str, bytes: u64) {
+    println!("  {name:<44}{} MiB", bytes >> 20);
 }

@@ -2,6 +2,7 @@
 
 use crate::{LOOPBACK_IP, MACHINE_TOKEN, TIMEOUT, cells::MockFleet, records};
 use anyhow::{Context as _, Result, ensure};
+use bulkhead_loadtest::machine;
 use bulkhead_model::api::endpoint::{CellRoutes, ROUTE_LOOKUP_PATH, RouteLookup};
 use bulkhead_service::{auth::Token, client::Client};
 use http::Method;
@@ -155,21 +156,13 @@ impl Processes {
         Ok(routes.version)
     }
 
-    fn read_control_plane_proc_file(&self, name: &str) -> Result<String> {
-        let pid = self.children.first().and_then(Child::id).context("the control plane is not running")?;
-        Ok(fs::read_to_string(format!("/proc/{pid}/{name}"))?)
+    /// Reads a statistic of the control plane's process with a function of [`machine`].
+    pub fn control_plane_stat<T>(&self, read: fn(u32) -> Option<T>) -> Result<T> {
+        self.children.first().and_then(Child::id).and_then(read).context("the control plane is not running")
     }
 
-    /// User and system time of the control plane. Linux reports both in hundredths of a second.
+    /// User and system time of the control plane.
     pub fn control_plane_cpu_time(&self) -> Result<Duration> {
-        let stat = self.read_control_plane_proc_file("stat")?;
-        let ticks: Result<u64, _> = stat.split(' ').skip(13).take(2).map(str::parse::<u64>).sum();
-        Ok(Duration::from_millis(10 * ticks?))
-    }
-
-    pub fn control_plane_memory_mib(&self, field: &str) -> Result<u64> {
-        let status = self.read_control_plane_proc_file("status")?;
-        let kib = status.split_whitespace().skip_while(|word| *word != field).nth(1);
-        Ok(kib.context("the control plane has exited")?.parse::<u64>()? >> 10)
+        Ok(Duration::from_millis(self.control_plane_stat(machine::process_stats)?.cpu_millis))
     }
 }
