@@ -1,7 +1,7 @@
 //! The cases (measurements) of a comparison between two S3 services, in the order in which they run. This module does
 //! no I/O.
 
-use crate::report::format_size;
+use crate::report::{format_size, parse_size};
 use serde::Serialize;
 use std::fmt;
 
@@ -31,65 +31,61 @@ pub enum BenchmarkCase {
     Delete { bytes: u64, clients: usize },
 }
 
-/// The parameters that are combined into cases.
-#[derive(Debug, Clone)]
+/// The command-line options that are combined into cases.
+#[derive(Debug, Clone, clap::Args)]
 pub struct CaseMatrix {
-    pub operations: Vec<Operation>,
-    pub sizes: Vec<u64>,
-    pub client_counts: Vec<usize>,
-    pub list_key_counts: Vec<u64>,
-    pub mixed_object_bytes: u64,
-    pub listed_object_bytes: u64,
-    pub deleted_object_bytes: u64,
+    /// Operations to measure
+    #[arg(long, value_enum, value_delimiter = ',', default_value = "put,get,head,mixed,list,prefixes,delete")]
+    operations: Vec<Operation>,
+    /// Object sizes
+    #[arg(long, value_delimiter = ',', value_parser = parse_size, default_value = "4KiB,64KiB,1MiB,16MiB")]
+    sizes: Vec<u64>,
+    /// Client counts to test
+    #[arg(long, value_delimiter = ',', default_value = "1,16,64")]
+    clients: Vec<usize>,
+    /// Number of keys in the listed buckets; each is filled once
+    #[arg(long, value_delimiter = ',', default_value = "10000,100000")]
+    list_keys: Vec<u64>,
+    /// Object size for the mixed workload
+    #[arg(long, value_parser = parse_size, default_value = "64KiB")]
+    mixed_size: u64,
+    /// Size of the listed objects
+    #[arg(long, value_parser = parse_size, default_value = "0")]
+    list_size: u64,
+    /// Size of the deleted objects
+    #[arg(long, value_parser = parse_size, default_value = "64")]
+    delete_size: u64,
+    /// Keys deleted per window [default: as many as take --seconds]
+    #[arg(long)]
+    pub delete_keys: Option<u64>,
 }
 
 impl CaseMatrix {
     /// All combinations. HEAD runs with the smallest size only, since it transfers no body.
     pub fn cases(&self) -> Vec<BenchmarkCase> {
-        let mut cases = Vec::new();
-        for operation in &self.operations {
-            match operation {
-                Operation::Put => {
-                    cases.extend(self.size_client_pairs().map(|(bytes, clients)| BenchmarkCase::Put { bytes, clients }))
-                }
-                Operation::Get => {
-                    cases.extend(self.size_client_pairs().map(|(bytes, clients)| BenchmarkCase::Get { bytes, clients }))
-                }
-                Operation::Head => {
-                    let smallest = self.sizes.iter().min().copied();
-                    let size_client_pairs =
-                        smallest.into_iter().flat_map(|bytes| self.client_counts.iter().map(move |c| (bytes, *c)));
-                    cases.extend(size_client_pairs.map(|(bytes, clients)| BenchmarkCase::Head { bytes, clients }));
-                }
-                Operation::Mixed => {
-                    let bytes = self.mixed_object_bytes;
-                    cases.extend(
-                        self.client_counts.iter().map(|clients| BenchmarkCase::Mixed { bytes, clients: *clients }),
-                    );
-                }
-                Operation::List | Operation::Prefixes => {
-                    let bytes = self.listed_object_bytes;
-                    let uses_delimiter = *operation == Operation::Prefixes;
-                    cases.extend(self.list_key_counts.iter().map(|key_count| BenchmarkCase::List {
-                        bytes,
-                        key_count: *key_count,
-                        uses_delimiter,
-                    }));
-                }
-                Operation::Delete => {
-                    let bytes = self.deleted_object_bytes;
-                    cases.extend(
-                        self.client_counts.iter().map(|clients| BenchmarkCase::Delete { bytes, clients: *clients }),
-                    )
-                }
-            }
-        }
-
-        cases
+        self.operations.iter().flat_map(|operation| self.cases_of(*operation)).collect()
     }
 
-    fn size_client_pairs(&self) -> impl Iterator<Item = (u64, usize)> {
-        self.sizes.iter().flat_map(|bytes| self.client_counts.iter().map(move |clients| (*bytes, *clients)))
+    fn cases_of(&self, operation: Operation) -> Vec<BenchmarkCase> {
+        let combine = |sizes: &[u64], case: fn(u64, usize) -> BenchmarkCase| -> Vec<BenchmarkCase> {
+            sizes.iter().flat_map(|bytes| self.clients.iter().map(move |clients| case(*bytes, *clients))).collect()
+        };
+        let smallest = self.sizes.iter().min().copied();
+
+        match operation {
+            Operation::Put => combine(&self.sizes, |bytes, clients| BenchmarkCase::Put { bytes, clients }),
+            Operation::Get => combine(&self.sizes, |bytes, clients| BenchmarkCase::Get { bytes, clients }),
+            Operation::Head => combine(smallest.as_slice(), |bytes, clients| BenchmarkCase::Head { bytes, clients }),
+            Operation::Mixed => combine(&[self.mixed_size], |bytes, clients| BenchmarkCase::Mixed { bytes, clients }),
+            Operation::Delete => {
+                combine(&[self.delete_size], |bytes, clients| BenchmarkCase::Delete { bytes, clients })
+            }
+            Operation::List | Operation::Prefixes => {
+                let uses_delimiter = operation == Operation::Prefixes;
+                let case = |key_count| BenchmarkCase::List { bytes: self.list_size, key_count, uses_delimiter };
+                self.list_keys.iter().copied().map(case).collect()
+            }
+        }
     }
 }
 
@@ -158,11 +154,12 @@ mod tests {
         let matrix = CaseMatrix {
             operations: vec![Put, Get, Head, Mixed, List, Prefixes, Delete],
             sizes: vec![4096, 1 << 20],
-            client_counts: vec![1, 16],
-            list_key_counts: vec![10_000],
-            mixed_object_bytes: 65_536,
-            listed_object_bytes: 0,
-            deleted_object_bytes: 64,
+            clients: vec![1, 16],
+            list_keys: vec![10_000],
+            mixed_size: 65_536,
+            list_size: 0,
+            delete_size: 64,
+            delete_keys: None,
         };
 
         let names: Vec<String> = matrix.cases().iter().map(ToString::to_string).collect();

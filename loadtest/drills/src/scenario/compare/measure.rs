@@ -2,11 +2,11 @@
 //! services.
 
 use super::{
-    options::{CaseOptions, RunOptions},
+    options::RunOptions,
     side::{self, SideOptions},
 };
 use anyhow::Context as _;
-use bulkhead_loadtest::compare::{self, BenchmarkCase, WindowResult};
+use bulkhead_loadtest::compare::{self, BenchmarkCase, CaseMatrix, WindowResult};
 use clap::Args;
 use serde::Serialize;
 
@@ -18,7 +18,7 @@ pub struct MeasureOptions {
     #[arg(long)]
     bucket: Option<String>,
     #[command(flatten)]
-    cases: CaseOptions,
+    cases: CaseMatrix,
     #[command(flatten)]
     run: RunOptions,
 }

@@ -10,10 +10,10 @@ mod table;
 use anyhow::Context as _;
 use bulkhead_loadtest::{
     closed_loop::check_no_wrong_reads,
-    compare::{self, Comparison},
+    compare::{self, CaseMatrix, Comparison},
 };
 use clap::Args;
-use options::{CaseOptions, RunOptions};
+use options::RunOptions;
 use side::SideOptions;
 use std::path::PathBuf;
 
@@ -60,7 +60,7 @@ pub struct CompareOptions {
     #[arg(long, value_name = "FILE")]
     b_ca: Option<PathBuf>,
     #[command(flatten)]
-    cases: CaseOptions,
+    cases: CaseMatrix,
     #[command(flatten)]
     run: RunOptions,
     /// Fail if a case is invalid, or if its whole confidence interval is below this ratio of A to B, such as 0.97

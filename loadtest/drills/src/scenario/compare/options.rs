@@ -1,40 +1,9 @@
-//! The command-line options that select the cases and the windows of `compare`, `measure` and `fairness`.
+//! The command-line options that select the windows of `compare`, `measure` and `fairness`.
 
-use bulkhead_loadtest::{
-    compare::{BenchmarkCase, CaseMatrix, Operation, WindowOptions},
-    report::{parse_size, write_json},
-};
+use bulkhead_loadtest::{compare::WindowOptions, report::write_json};
 use clap::Args;
 use serde::Serialize;
 use std::{path::PathBuf, time::Duration};
-
-#[derive(Debug, Args)]
-pub struct CaseOptions {
-    /// Operations to measure
-    #[arg(long, value_enum, value_delimiter = ',', default_value = "put,get,head,mixed,list,prefixes,delete")]
-    operations: Vec<Operation>,
-    /// Object sizes
-    #[arg(long, value_delimiter = ',', value_parser = parse_size, default_value = "4KiB,64KiB,1MiB,16MiB")]
-    sizes: Vec<u64>,
-    /// Client counts to test
-    #[arg(long, value_delimiter = ',', default_value = "1,16,64")]
-    clients: Vec<usize>,
-    /// Number of keys in the listed buckets; each is filled once
-    #[arg(long, value_delimiter = ',', default_value = "10000,100000")]
-    list_keys: Vec<u64>,
-    /// Object size for the mixed workload
-    #[arg(long, value_parser = parse_size, default_value = "64KiB")]
-    mixed_size: u64,
-    /// Size of the listed objects
-    #[arg(long, value_parser = parse_size, default_value = "0")]
-    list_size: u64,
-    /// Size of the deleted objects
-    #[arg(long, value_parser = parse_size, default_value = "64")]
-    delete_size: u64,
-    /// Keys deleted per window [default: as many as take --seconds]
-    #[arg(long)]
-    pub delete_keys: Option<u64>,
-}
 
 #[derive(Debug, Args)]
 pub struct RunOptions {
@@ -50,21 +19,6 @@ pub struct RunOptions {
     /// Also write all results to this file, as JSON
     #[arg(long)]
     json: Option<PathBuf>,
-}
-
-impl CaseOptions {
-    pub fn cases(&self) -> Vec<BenchmarkCase> {
-        let matrix = CaseMatrix {
-            operations: self.operations.clone(),
-            sizes: self.sizes.clone(),
-            client_counts: self.clients.clone(),
-            list_key_counts: self.list_keys.clone(),
-            mixed_object_bytes: self.mixed_size,
-            listed_object_bytes: self.list_size,
-            deleted_object_bytes: self.delete_size,
-        };
-        matrix.cases()
-    }
 }
 
 impl RunOptions {

@@ -42,8 +42,7 @@ pub fn footer() -> &'static str {
 
 /// Formats one row.
 pub fn format_row(comparison: &Comparison) -> String {
-    let a = MeanMetrics::from_windows(&comparison.windows_a);
-    let b = MeanMetrics::from_windows(&comparison.windows_b);
+    let sides = [&comparison.windows_a, &comparison.windows_b];
     let ratio = comparison.ratio.map_or("invalid".to_owned(), |ratio| {
         if ratio.high.is_finite() {
             format!("{:.2} [{:.2}, {:.2}]", ratio.ratio, ratio.low, ratio.high)
@@ -55,26 +54,25 @@ pub fn format_row(comparison: &Comparison) -> String {
     let drift = comparison.ratio.map_or("-".to_owned(), |ratio| {
         format!("{:.0}%{}", ratio.drift * 100.0, if ratio.has_drifted() { "!" } else { "" })
     });
-    let format_pair = |a: f64, b: f64| format!("{a:.2} {b:>8.2}");
-    let format_optional =
-        |value: Option<f64>, divisor: f64| value.map_or("-".to_owned(), |value| format!("{:.2}", value / divisor));
-    let format_costs = |a: Option<f64>, b: Option<f64>, divisor: f64| {
-        format!("{} {:>7}", format_optional(a, divisor), format_optional(b, divisor))
+    let [rate_a, rate_b] = sides.map(|windows| {
+        mean(windows, |window| Some(window.per_second.max(f64::MIN_POSITIVE).ln())).map_or(0.0, f64::exp)
+    });
+    let format_means = |width: usize, metric: fn(&WindowResult) -> Option<f64>| {
+        let [a, b] = sides.map(|windows| mean(windows, metric).map_or("-".to_owned(), |mean| format!("{mean:.2}")));
+        format!("{a} {b:>width$}")
     };
 
     let mut text = format!(
-        "{:<18} {:>12.1} {:>12.1} {ratio:>22} {drift:>6} {:>17} {:>17} {:>15} {:>15} {:>19}",
+        "{:<18} {rate_a:>12.1} {rate_b:>12.1} {ratio:>22} {drift:>6} {:>17} {:>17} {:>15} {:>15} {:>19}",
         comparison.case,
-        a.rate,
-        b.rate,
-        format_pair(a.p50_ms, b.p50_ms),
-        format_pair(a.p99_ms, b.p99_ms),
-        format_costs(a.cpu_ms_per_operation, b.cpu_ms_per_operation, 1.0),
-        format_costs(a.flushes_per_operation, b.flushes_per_operation, 1.0),
-        format_costs(a.written_bytes_per_operation, b.written_bytes_per_operation, 1024.0),
+        format_means(8, |window| Some(window.p50_ms)),
+        format_means(8, |window| Some(window.p99_ms)),
+        format_means(7, |window| window.cost.server_cpu_ms_per_operation),
+        format_means(7, |window| window.cost.flushes_per_operation),
+        format_means(7, |window| Some(window.cost.bytes_written_per_operation? / 1024.0)),
     );
 
-    for (name, windows) in [("A", &comparison.windows_a), ("B", &comparison.windows_b)] {
+    for (name, windows) in ["A", "B"].into_iter().zip(sides) {
         let mut errors = BTreeMap::new();
         windows.iter().for_each(|window| add_error_counts(&mut errors, &window.errors));
         for (error, count) in errors {
@@ -85,32 +83,7 @@ pub fn format_row(comparison: &Comparison) -> String {
     text
 }
 
-struct MeanMetrics {
-    rate: f64,
-    p50_ms: f64,
-    p99_ms: f64,
-    cpu_ms_per_operation: Option<f64>,
-    flushes_per_operation: Option<f64>,
-    written_bytes_per_operation: Option<f64>,
-}
-
-impl MeanMetrics {
-    fn from_windows(windows: &[WindowResult]) -> Self {
-        let count = windows.len().max(1) as f64;
-        let mean = |metric: fn(&WindowResult) -> f64| windows.iter().map(metric).sum::<f64>() / count;
-        let optional_mean = |metric: fn(&WindowResult) -> Option<f64>| {
-            let values: Option<Vec<f64>> = windows.iter().map(metric).collect();
-            values.map(|values| values.iter().sum::<f64>() / count)
-        };
-
-        let sum_of_logs = windows.iter().map(|window| window.per_second.max(f64::MIN_POSITIVE).ln()).sum::<f64>();
-        Self {
-            rate: (sum_of_logs / count).exp(),
-            p50_ms: mean(|window| window.p50_ms),
-            p99_ms: mean(|window| window.p99_ms),
-            cpu_ms_per_operation: optional_mean(|window| window.cost.server_cpu_ms_per_operation),
-            flushes_per_operation: optional_mean(|window| window.cost.flushes_per_operation),
-            written_bytes_per_operation: optional_mean(|window| window.cost.bytes_written_per_operation),
-        }
-    }
+/// The mean of a metric over the windows; `None` if a window lacks it.
+fn mean(windows: &[WindowResult], metric: fn(&WindowResult) -> Option<f64>) -> Option<f64> {
+    Some(windows.iter().map(metric).sum::<Option<f64>>()? / windows.len().max(1) as f64)
 }
