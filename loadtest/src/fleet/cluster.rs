@@ -9,7 +9,7 @@ use crate::{
 use anyhow::Context;
 use bulkhead_api::{Cell, CellStorage, health::HealthReport};
 use bulkhead_model::{AccountId, Az, CellId, NodeId, headers};
-use serde::Deserialize;
+use serde::{Deserialize, de::DeserializeOwned};
 use std::{
     collections::BTreeMap,
     net::SocketAddr,
@@ -136,8 +136,7 @@ impl LocalCluster {
     /// # Errors
     /// Fails if the command fails or its output cannot be parsed.
     pub async fn all_processes(&self) -> anyhow::Result<Vec<ProcessInfo>> {
-        let text = self.run_cli(&["node", "list", "--json"]).await?;
-        serde_json::from_str(&text).with_context(|| format!("`bulkhead node list --json` answered {text:?}"))
+        self.run_cli_json(&["node", "list"]).await
     }
 
     /// Lists the nodes of a cell, or all processes of another role.
@@ -200,8 +199,7 @@ impl LocalCluster {
     /// # Errors
     /// Fails if the command fails or its output cannot be parsed.
     pub async fn cell_details(&self, cell: &CellId) -> anyhow::Result<CellDetails> {
-        let text = self.run_cli(&["cell", "show", cell.as_str(), "--json"]).await?;
-        serde_json::from_str(&text).context("`bulkhead cell show --json` printed something else")
+        self.run_cli_json(&["cell", "show", cell.as_str()]).await
     }
 
     /// Replaces a node, and waits until the new node holds all its chunks.
@@ -227,9 +225,7 @@ impl LocalCluster {
         let email = format!("{name}@example.com");
         let identity_args = ["--name", name, "--email", &email];
         let quota = ["--bytes", "none", "--objects", "none"];
-        let text =
-            self.run_cli(&[&["account", "create", "--json"][..], &identity_args[..], &quota[..]].concat()).await?;
-        serde_json::from_str(&text).context("`bulkhead account create --json` printed something else")
+        self.run_cli_json(&[&["account", "create"][..], &identity_args, &quota].concat()).await
     }
 
     /// Changes the limits of an account with options of `bulkhead account limits`.
@@ -322,6 +318,13 @@ impl LocalCluster {
     /// Fails if the command fails. The error includes its standard error output.
     pub async fn run_cli(&self, arguments: &[&str]) -> anyhow::Result<String> {
         self.run_cli_with_timeout(COMMAND_TIMEOUT, arguments, &[]).await
+    }
+
+    /// Like [`Self::run_cli`], but adds `--json` and parses the output.
+    pub async fn run_cli_json<T: DeserializeOwned>(&self, arguments: &[&str]) -> anyhow::Result<T> {
+        let text = self.run_cli(&[arguments, &["--json"]].concat()).await?;
+        serde_json::from_str(&text)
+            .with_context(|| format!("cannot parse the output of `bulkhead {}`", arguments.join(" ")))
     }
 
     async fn run_cli_with_timeout(

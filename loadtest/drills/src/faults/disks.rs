@@ -1,11 +1,11 @@
 //! Small disks for tests: each node of a private (temporary) cluster has its own file system in a loop-mounted file.
 //! Requires root.
 
+use super::run_program;
 use anyhow::Context;
 use std::{
     fs::{self, File},
     path::{Path, PathBuf},
-    process::{Command, Stdio},
 };
 
 /// The mounted disks. They are unmounted when this value is dropped.
@@ -37,8 +37,8 @@ impl LoopDisks {
         // A sparse file takes only the space that is written.
         File::create(image).and_then(|file| file.set_len(disk_bytes)).context("making a disk's file")?;
         // `-m 0` reserves no blocks for root, so that all free space can be used.
-        run("mkfs.ext4", &["-q".as_ref(), "-F".as_ref(), "-m".as_ref(), "0".as_ref(), image])?;
-        run("mount", &["-o".as_ref(), "loop,discard".as_ref(), image, mount_point])?;
+        run_program("mkfs.ext4", &["-q".as_ref(), "-F".as_ref(), "-m".as_ref(), "0".as_ref(), image])?;
+        run_program("mount", &["-o".as_ref(), "loop,discard".as_ref(), image, mount_point])?;
         self.mount_points.push(mount_point.to_owned());
         fs::remove_dir(mount_point.join("lost+found")).context("emptying a new disk")
     }
@@ -47,7 +47,7 @@ impl LoopDisks {
 impl Drop for LoopDisks {
     fn drop(&mut self) {
         for mount_point in &self.mount_points {
-            if let Err(error) = run("umount", &[mount_point]) {
+            if let Err(error) = run_program("umount", &[mount_point]) {
                 eprintln!("{error:#}");
             }
         }
@@ -63,12 +63,4 @@ pub fn check_supported() -> anyhow::Result<()> {
     let directory = tempfile::tempdir()?;
     let mut disks = LoopDisks { mount_points: Vec::new() };
     disks.mount(&directory.path().join("image"), &directory.path().join("point"), DISK_BYTES)
-}
-
-fn run(program: &str, arguments: &[&Path]) -> anyhow::Result<()> {
-    let output = Command::new(program).args(arguments).stdin(Stdio::null()).output();
-    let output = output.with_context(|| format!("there is no `{program}`"))?;
-    let stderr = String::from_utf8_lossy(&output.stderr);
-    anyhow::ensure!(output.status.success(), "`{program}` failed: {}", stderr.trim());
-    Ok(())
 }

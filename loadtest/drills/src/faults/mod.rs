@@ -18,3 +18,15 @@ pub use network::{Network, NetworkHost};
 pub use outage::Victims;
 pub use private_cluster::{CapacityLimits, ClusterOptions, PrivateCluster};
 pub use standalone_server::StandaloneServer;
+
+use anyhow::Context as _;
+use std::{ffi::OsStr, process::Command};
+
+/// Runs a system program. Fails with its standard error output if it does not succeed.
+fn run_program(program: &str, arguments: &[impl AsRef<OsStr>]) -> anyhow::Result<()> {
+    let mut command = Command::new(program);
+    let output = command.args(arguments).output().with_context(|| format!("cannot run `{program}`"))?;
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    anyhow::ensure!(output.status.success(), "{command:?} failed: {}", stderr.trim());
+    Ok(())
+}

@@ -12,6 +12,7 @@
 //! another, so both hosts notice it only through timeouts. Each direction can be blocked separately. Everything is
 //! created in this process's own network and mount namespaces, and is removed with them.
 
+use super::run_program;
 use anyhow::Context;
 use std::{
     fmt,
@@ -109,16 +110,13 @@ impl Network {
     pub fn create() -> anyhow::Result<Self> {
         // Named namespaces are files in this directory. On a private tmpfs, they are removed when this process exits.
         std::fs::create_dir_all("/run/netns")?;
-        run("mount", "-t tmpfs tmpfs /run/netns")?;
+        run_program("mount", &["-t", "tmpfs", "tmpfs", "/run/netns"])?;
         ip("link set lo up")?;
         ip(&format!("netns add {SWITCH_NAMESPACE}"))?;
         ip(&format!("-n {SWITCH_NAMESPACE} link set lo up"))?;
 
         let enable_forwarding_args = ["--net=/run/netns/switch", "sh", "-c", "echo 1 > /proc/sys/net/ipv4/ip_forward"];
-        anyhow::ensure!(
-            Command::new("nsenter").args(enable_forwarding_args).status()?.success(),
-            "the switch cannot forward"
-        );
+        run_program("nsenter", &enable_forwarding_args).context("the switch cannot forward")?;
 
         connect_to_switch(NetworkHost::Clients, "")?;
         for node in NetworkHost::nodes() {
@@ -192,16 +190,7 @@ fn connect_to_switch(host: NetworkHost, namespace_options: &str) -> anyhow::Resu
 }
 
 fn ip(arguments: &str) -> anyhow::Result<()> {
-    run("ip", arguments)
-}
-
-fn run(program: &str, arguments: &str) -> anyhow::Result<()> {
-    let mut command = Command::new(program);
-    let output =
-        command.args(arguments.split_ascii_whitespace()).output().with_context(|| format!("running {program}"))?;
-    let stderr = String::from_utf8_lossy(&output.stderr);
-    anyhow::ensure!(output.status.success(), "`{program} {arguments}`: {}", stderr.trim());
-    Ok(())
+    run_program("ip", &Vec::from_iter(arguments.split_ascii_whitespace()))
 }
 
 /// Creates a directory of binaries in which `bulkhead-cell` is a wrapper script that starts each node in its namespace.

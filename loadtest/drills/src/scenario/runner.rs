@@ -16,7 +16,7 @@ use crate::{
     service_under_test::{ServiceOptions, ServiceUnderTest, Tenant},
 };
 use anyhow::Context as _;
-use bulkhead_api::CellStorage;
+use bulkhead_api::{AccountMove, CellStorage, MoveOverview};
 use bulkhead_loadtest::{
     clock,
     fleet::{LocalCluster, ProcessInfo, ProcessRole},
@@ -133,6 +133,12 @@ impl Fixture {
     pub async fn account_command(&self, command: &[&str], options: &[&str]) -> anyhow::Result<String> {
         let account = self.account_id.to_string();
         self.cluster.run_cli(&[&["account"], command, &[&account], options].concat()).await
+    }
+
+    /// The move of the drill's account out of the cell `from`, if one is listed.
+    pub async fn account_move(&self, from: &CellId) -> anyhow::Result<Option<AccountMove>> {
+        let overview: MoveOverview = self.cluster.run_cli_json(&["account", "moves"]).await?;
+        Ok(overview.moves.into_iter().find(|entry| entry.account_id == self.account_id && entry.from == *from))
     }
 
     /// Creates another account in the same cell. Call it before the cell has data or load, because the control plane

@@ -17,7 +17,7 @@ use crate::{
     service_under_test::ServiceOptions,
 };
 use anyhow::{Context as _, ensure};
-use bulkhead_api::{MoveOverview, MoveState};
+use bulkhead_api::MoveState;
 use bulkhead_loadtest::{
     client::{ListQuery, PutRequest},
     clock,
@@ -292,9 +292,8 @@ impl TestRun<'_> {
 
     /// Moves the account out of `cell`, and sets `cell` to the destination.
     async fn move_account(&self, cell: &mut CellId) -> anyhow::Result<String> {
-        let Fixture { cluster, account_id, .. } = self.fixture;
         let started_at = clock::now();
-        let nodes = cluster.processes_with_role(ProcessRole::Cell, None).await?;
+        let nodes = self.fixture.cluster.processes_with_role(ProcessRole::Cell, None).await?;
         let target_cell = nodes
             .into_iter()
             .filter_map(|process| process.cell)
@@ -304,14 +303,7 @@ impl TestRun<'_> {
         self.fixture.account_command(&["move"], &["--to", target_cell.as_str(), "--wait=0"]).await?;
         self.attempts_at_move_start.set(Some(self.upload_attempts.get()));
         loop {
-            let move_overview: MoveOverview =
-                serde_json::from_str(&cluster.run_cli(&["account", "moves", "--json"]).await?)?;
-            let account_move = move_overview
-                .moves
-                .into_iter()
-                .find(|entry| entry.account_id == *account_id)
-                .context("the move is not listed")?;
-
+            let account_move = self.fixture.account_move(cell).await?.context("the move is not listed")?;
             let elapsed = clock::now() - started_at;
             if account_move.state == MoveState::Done {
                 *cell = target_cell;

@@ -19,7 +19,7 @@ use crate::{
     service_under_test::ServiceOptions,
 };
 use anyhow::{Context as _, ensure};
-use bulkhead_api::{AccountMove, MoveOverview, MoveState};
+use bulkhead_api::{AccountMove, MoveState};
 use bulkhead_loadtest::{clock, load::LoadAccount};
 use bulkhead_model::CellId;
 use clap::Args;
@@ -243,13 +243,7 @@ impl MovingAccount<'_> {
         let deadline = clock::now() + MOVE_TIMEOUT;
         loop {
             self.traffic.check_no_violations()?;
-            let output = self.fixture.cluster.run_cli(&["account", "moves", "--json"]).await;
-            let moves = output.and_then(|text| Ok(serde_json::from_str::<MoveOverview>(&text)?.moves));
-            let is_current =
-                |entry: &AccountMove| entry.account_id == self.fixture.account_id && entry.from == self.cell();
-            let current_move = moves.map(|moves| moves.into_iter().find(is_current));
-
-            match current_move {
+            match self.fixture.account_move(&self.cell()).await {
                 Ok(Some(finished_move)) if finished_move.state == MoveState::Done => {
                     self.current_cell.replace(finished_move.to.clone().context("it has moved to no cell")?);
                     return Ok(finished_move);
