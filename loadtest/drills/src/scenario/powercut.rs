@@ -4,9 +4,13 @@
 //! Each process has its own simulated file system (see [`crate::powercut`]). One node, two nodes, all nodes of the
 //! cell, or all processes of the fleet lose power at the same moment.
 
-use super::{fault_rounds, runner::Fixture, traffic::TrafficClients};
+use super::{
+    fault_rounds,
+    runner::{Fixture, Scenario},
+    traffic::TrafficClients,
+};
 use crate::{
-    faults::{ClusterOptions, PrivateCluster, outage},
+    faults::{ClusterOptions, outage},
     powercut::{self, PowerCutLosses},
 };
 use anyhow::Context;
@@ -33,9 +37,8 @@ pub async fn run(options: &Options) -> anyhow::Result<()> {
     let cluster_options = |seed| ClusterOptions { power_cut_seed: Some(seed), ..ClusterOptions::small() };
     let Options { rounds, outside_cells } = options;
     if *outside_cells {
-        let mut service = rounds.service.start_private_cluster(cluster_options(rounds.seed)).await?;
-        let result = cut_router_and_control_plane_power(service.private_cluster()?, rounds.rounds).await;
-        return result.inspect_err(|_| eprintln!("{}", service.log_tails()));
+        let drill = async |fixture: &mut Fixture| cut_router_and_control_plane_power(fixture, rounds.rounds).await;
+        return Scenario::new("powercut", cluster_options(rounds.seed), rounds.seed).run(&rounds.service, drill).await;
     }
 
     let mut total_losses = PowerCutLosses::default();
@@ -53,30 +56,27 @@ pub async fn run(options: &Options) -> anyhow::Result<()> {
     Ok(())
 }
 
-async fn cut_router_and_control_plane_power(
-    private_cluster: &mut PrivateCluster,
-    round_count: u32,
-) -> anyhow::Result<()> {
+async fn cut_router_and_control_plane_power(fixture: &mut Fixture, round_count: u32) -> anyhow::Result<()> {
     const ROUTER: &str = "router-1";
     const CONTROL_PLANE: &str = "control-plane-1";
-    let fleet_id_file = private_cluster.fleet().data_dir().join(ROUTER).join("fleet");
+    let fleet_id_file = fixture.cluster.data_dir().join(ROUTER).join("fleet");
     let routing_table_file = fleet_id_file.with_file_name("routing.table");
 
-    private_cluster.fleet().cluster().kill(&[ROUTER]).await?;
+    fixture.cluster.kill(&[ROUTER]).await?;
     for round in 1..=round_count {
         // Delete the router's saved state, so that it must save the fleet id again before it reports ready.
         for file in [&routing_table_file, &fleet_id_file].into_iter().filter(|file| file.exists()) {
             fs::remove_file(file)?;
         }
-        outage::restart(private_cluster.fleet().cluster(), &[ROUTER]).await?;
+        outage::restart(&fixture.cluster, &[ROUTER]).await?;
         let fleet_id = fs::read(&fleet_id_file).context("the router did not save the fleet id")?;
 
-        private_cluster.cut_power(&[ROUTER]).await?;
+        fixture.service.private_cluster()?.cut_power(&[ROUTER]).await?;
         anyhow::ensure!(fs::read(&fleet_id_file).ok() == Some(fleet_id), "round {round}: the router lost the fleet id");
     }
 
-    private_cluster.cut_power(&[CONTROL_PLANE]).await?;
-    outage::restart(private_cluster.fleet().cluster(), &[CONTROL_PLANE, ROUTER]).await?;
+    fixture.service.private_cluster()?.cut_power(&[CONTROL_PLANE]).await?;
+    outage::restart(&fixture.cluster, &[CONTROL_PLANE, ROUTER]).await?;
     println!("powercut passed: {round_count} cuts of the router and one of the control plane");
     Ok(())
 }

@@ -4,20 +4,19 @@
 //! an unknown outcome may have taken effect, which reading the key reveals, but a round in which no writer gets a
 //! success response fails. With `--kill-leader`, the cell's leader is killed in the middle of every round.
 
+use super::runner::{Fixture, Scenario};
 use crate::{
-    faults::{VictimProcess, outage},
+    faults::{ClusterOptions, VictimProcess, outage},
     service_under_test::ServiceOptions,
 };
 use anyhow::Context;
 use bulkhead_loadtest::{
-    client::{Outcome, PayloadSigning, PutRequest, S3Target, Session, WriteCondition},
+    client::{Outcome, PayloadSigning, PutRequest, Session, WriteCondition},
     clock,
-    fleet::LocalCluster,
     limits::RESTART_TIMEOUT,
     load::LoadAccount,
     workload::ObjectContent,
 };
-use bulkhead_model::CellId;
 use clap::Args;
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use tokio::{sync::Barrier, task::JoinSet};
@@ -68,17 +67,23 @@ enum RaceOutcome {
 /// # Errors
 /// Fails at the first round that does not have exactly one winner.
 pub async fn run(options: &RacersOptions) -> anyhow::Result<()> {
+    let writer_count = options.racers;
+    if options.kill_leader {
+        let drill = async |fixture: &mut Fixture| {
+            let race = Race { writer_count, account: &fixture.account, fleet_for_leader_kill: Some(&*fixture) };
+            run_rounds(options, race).await
+        };
+        return Scenario::on_any_fleet("racers", ClusterOptions::default(), 0).run(&options.service, drill).await;
+    }
+
+    // Without a fault, the configured account is enough, so that any S3 service can be tested.
     let service = options.service.connect_or_start().await?;
-    let (LoadAccount { target, bucket }, cell_for_leader_kill) = if options.kill_leader {
-        let tenant = service.create_tenant("racers").await?;
-        (tenant.account, Some((service.cluster.clone(), tenant.cell)))
-    } else {
-        (LoadAccount::with_new_bucket(&service.target, "racers").await?, None)
-    };
+    let account = LoadAccount::with_new_bucket(&service.target, "racers").await?;
+    run_rounds(options, Race { writer_count, account: &account, fleet_for_leader_kill: None }).await
+}
 
-    let mut session = Session::new(target.clone(), PayloadSigning::Signed);
-    let race = Race { writer_count: options.racers, target, bucket, cell_for_leader_kill };
-
+async fn run_rounds(options: &RacersOptions, race: Race<'_>) -> anyhow::Result<()> {
+    let mut session = Session::new(race.account.target.clone(), PayloadSigning::Signed);
     for round in 1..=options.rounds {
         let outcome_counts = race.run(&format!("absent/{round}"), WriteCondition::IfAbsent).await?;
         report("If-None-Match: *", round, &outcome_counts)?;
@@ -86,7 +91,7 @@ pub async fn run(options: &RacersOptions) -> anyhow::Result<()> {
 
     for round in 1..=options.rounds {
         let key = format!("matches/{round}");
-        let put = PutRequest::with_generated_content(&race.bucket, &key, 0, CONTENT_BYTES);
+        let put = PutRequest::with_generated_content(&race.account.bucket, &key, 0, CONTENT_BYTES);
         let put_response = session.put(&put).await.require_ok("writing what the racers replace")?;
         let outcome_counts = race.run(&key, WriteCondition::IfMatch(put_response.etag)).await?;
         report("If-Match", round, &outcome_counts)?;
@@ -111,23 +116,21 @@ fn report(condition_name: &str, round: u64, outcome_counts: &OutcomeCounts) -> a
 }
 
 /// The parameters that all rounds share.
-struct Race {
+struct Race<'a> {
     writer_count: u64,
-    target: Arc<S3Target>,
-    bucket: String,
-    /// The cluster and the cell whose leader is killed in every round.
-    cell_for_leader_kill: Option<(LocalCluster, CellId)>,
+    account: &'a LoadAccount,
+    /// The fleet in which the leader of the account's cell is killed in every round.
+    fleet_for_leader_kill: Option<&'a Fixture>,
 }
 
-impl Race {
+impl Race<'_> {
     async fn run(&self, key: &str, condition: WriteCondition) -> anyhow::Result<OutcomeCounts> {
         let barrier = Arc::new(Barrier::new(usize::try_from(self.writer_count)? + 1));
         let mut tasks = JoinSet::new();
         for writer in 1..=self.writer_count {
-            let target = self.target.clone();
+            let LoadAccount { target, bucket } = self.account.clone();
             let barrier = barrier.clone();
             let condition = condition.clone();
-            let bucket = self.bucket.clone();
             let key = key.to_owned();
 
             tasks.spawn(async move {
@@ -141,18 +144,18 @@ impl Race {
 
         let killed_leader = self.start_writers(&barrier).await?;
         let outcomes = tasks.join_all().await;
-        let stored_writer = read_stored_writer(&self.target, &self.bucket, key).await?;
-        if let Some((cluster, victim)) = killed_leader {
+        let stored_writer = read_stored_writer(self.account, key).await?;
+        if let Some((fixture, victim)) = self.fleet_for_leader_kill.zip(killed_leader) {
             victim.wait_for_exit(RESTART_TIMEOUT).await?;
-            outage::restart(cluster, &[&victim.name]).await?;
+            outage::restart(&fixture.cluster, &[&victim.name]).await?;
         }
 
         check_and_count_outcomes(&outcomes, stored_writer).with_context(|| format!("{key}: held by {stored_writer}"))
     }
 
     /// Starts the writers together, and kills the leader if configured.
-    async fn start_writers(&self, barrier: &Barrier) -> anyhow::Result<Option<(&LocalCluster, VictimProcess)>> {
-        let Some((cluster, cell)) = &self.cell_for_leader_kill else {
+    async fn start_writers(&self, barrier: &Barrier) -> anyhow::Result<Option<VictimProcess>> {
+        let Some(Fixture { cluster, cell, .. }) = self.fleet_for_leader_kill else {
             barrier.wait().await;
             return Ok(None);
         };
@@ -162,7 +165,7 @@ impl Race {
         barrier.wait().await;
         tokio::time::sleep(LEADER_KILL_DELAY).await;
         victim.kill()?;
-        Ok(Some((cluster, victim)))
+        Ok(Some(victim))
     }
 }
 
@@ -179,10 +182,10 @@ fn classify(outcome: Outcome<bulkhead_loadtest::client::PutResponse>) -> RaceOut
 
 /// Returns the number of the writer whose data the key holds, or 0 if the key is absent or unchanged since before the
 /// round.
-async fn read_stored_writer(target: &Arc<S3Target>, bucket: &str, key: &str) -> anyhow::Result<u64> {
-    let mut session = Session::new(target.clone(), PayloadSigning::Signed).with_timeout(REQUEST_TIMEOUT);
+async fn read_stored_writer(account: &LoadAccount, key: &str) -> anyhow::Result<u64> {
+    let mut session = Session::new(account.target.clone(), PayloadSigning::Signed).with_timeout(REQUEST_TIMEOUT);
     let read = async || {
-        let download = session.get(bucket, key).await;
+        let download = session.get(&account.bucket, key).await;
         let outcome = download.and_then(async |download| {
             let version = download.content_version.unwrap_or(0);
             let expected = ObjectContent::new(key, version, CONTENT_BYTES);
@@ -233,8 +236,7 @@ mod tests {
     async fn store_that_ignores_preconditions_fails() {
         for (defect, is_valid) in [(Defect::None, true), (Defect::IgnorePreconditions, false)] {
             let store = FakeStore::start(defect).await;
-            let race =
-                Race { writer_count: 20, target: store.target.clone(), bucket: "b".into(), cell_for_leader_kill: None };
+            let race = Race { writer_count: 20, account: &store.account(), fleet_for_leader_kill: None };
             let outcome_counts = race.run("key", WriteCondition::IfAbsent).await;
             assert_eq!(outcome_counts.is_ok(), is_valid, "{defect:?}: {outcome_counts:?}");
         }
