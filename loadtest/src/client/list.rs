@@ -1,7 +1,7 @@
 //! Sends ListObjectsV2 requests and parses their responses.
 
 use super::{
-    outcome::{Outcome, ResponseError},
+    outcome::{Outcome, ResponseError, try_outcome},
     raw::RawRequest,
     session::Session,
 };
@@ -64,12 +64,8 @@ impl Session {
         }
 
         request = request.with_query("prefix", query.prefix);
-        self.send(request)
-            .await
-            .and_then(async |response| response.read_body(RESPONSE_BYTES_MAX).await)
-            .await
-            .and_then(async |body| parse_list_response(&body))
-            .await
+        let body = try_outcome!(self.send_and_read_body(request, RESPONSE_BYTES_MAX).await);
+        parse_list_response(&body)
     }
 
     /// Fetches all pages.
@@ -77,17 +73,11 @@ impl Session {
         let mut listing = FullListing::default();
         let mut continuation_token = None;
         loop {
-            match self.list_page(query, continuation_token.as_deref()).await {
-                Outcome::Ok(page) => {
-                    listing.objects.extend(page.objects);
-                    listing.prefixes.extend(page.prefixes);
-                    listing.pages += 1;
-                    continuation_token = page.next_continuation_token;
-                }
-                Outcome::Rejected(rejection) => return Outcome::Rejected(rejection),
-                Outcome::Unsent(error) => return Outcome::Unsent(error),
-                Outcome::Unknown(error) => return Outcome::Unknown(error),
-            }
+            let page = try_outcome!(self.list_page(query, continuation_token.as_deref()).await);
+            listing.objects.extend(page.objects);
+            listing.prefixes.extend(page.prefixes);
+            listing.pages += 1;
+            continuation_token = page.next_continuation_token;
 
             if continuation_token.is_none() {
                 return Outcome::Ok(listing);

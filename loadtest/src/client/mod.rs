@@ -24,6 +24,7 @@ pub use bucket::create_first_bucket;
 pub use list::{FullListing, ListPage, ListQuery, ListedObject};
 pub use multipart::{MultipartUpload, Part};
 pub use object::{GetResponse, PutRequest, PutResponse, WriteCondition};
+pub(crate) use outcome::try_outcome;
 pub use outcome::{Outcome, Rejection, ResponseError};
 pub use queue::QueueMessage;
 pub use raw::{RawRequest, RawResponse};

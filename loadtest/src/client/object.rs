@@ -2,7 +2,7 @@
 
 use super::{
     body::Payload,
-    outcome::{Outcome, Rejection, ResponseError},
+    outcome::{Outcome, Rejection, ResponseError, try_outcome},
     raw::{RawRequest, RawResponse},
     session::Session,
 };
@@ -89,10 +89,8 @@ impl Session {
             let request = RawRequest::new(Method::PUT, put.bucket, put.key)
                 .with_header(CONTENT_VERSION_HEADER, put.content_version.to_string())
                 .with_payload(Payload::from_content(put.content));
-            self.send(put.condition.add_header_to(request))
-                .await
-                .and_then(async |response| parse_put_response(&response))
-                .await
+            let response = try_outcome!(self.send(put.condition.add_header_to(request)).await);
+            parse_put_response(&response)
         })
     }
 
@@ -129,12 +127,7 @@ impl Session {
 
     /// Starts reading an object.
     pub fn get<'a>(&'a mut self, bucket: &'a str, key: &'a str) -> BoxFuture<'a, Outcome<GetResponse>> {
-        Box::pin(async move {
-            self.send(RawRequest::new(Method::GET, bucket, key))
-                .await
-                .and_then(async |response| parse_get_response(response))
-                .await
-        })
+        Box::pin(self.read(RawRequest::new(Method::GET, bucket, key)))
     }
 
     /// Reads an object and compares it with `expected`, as [`GetResponse::verify`] does.
@@ -144,24 +137,31 @@ impl Session {
         key: &str,
         expected: ObjectContent,
     ) -> Outcome<Result<u64, ContentMismatch>> {
-        self.get(bucket, key).await.and_then(async |get_response| get_response.verify(expected, 0).await).await
+        let response = try_outcome!(self.get(bucket, key).await);
+        response.verify(expected, 0).await
     }
 
     /// Starts reading the bytes of `range`.
     pub async fn get_range(&mut self, bucket: &str, key: &str, range: Range<u64>) -> Outcome<GetResponse> {
         let range_header = format!("bytes={}-{}", range.start, range.end.saturating_sub(1));
-        let request = RawRequest::new(Method::GET, bucket, key).with_header("range", range_header);
-        self.send(request).await.and_then(async |response| parse_get_response(response)).await
+        self.read(RawRequest::new(Method::GET, bucket, key).with_header("range", range_header)).await
     }
 
     /// Reads an object's headers.
     pub fn head<'a>(&'a mut self, bucket: &'a str, key: &'a str) -> BoxFuture<'a, Outcome<GetResponse>> {
-        Box::pin(async move {
-            self.send(RawRequest::new(Method::HEAD, bucket, key))
-                .await
-                .and_then(async |response| parse_get_response(response))
-                .await
-        })
+        Box::pin(self.read(RawRequest::new(Method::HEAD, bucket, key)))
+    }
+
+    async fn read(&mut self, request: RawRequest<'_>) -> Outcome<GetResponse> {
+        let response = try_outcome!(self.send(request).await);
+        let numeric_header = |name| response.header(name).and_then(|text| text.parse().ok());
+        let (Some(etag), Some(length)) = (response.header("etag"), numeric_header("content-length")) else {
+            let reason = "a read was answered without ETag or Content-Length";
+            return Outcome::Unknown(ResponseError::Malformed(reason.into()));
+        };
+
+        let content_version = numeric_header(CONTENT_VERSION_HEADER);
+        Outcome::Ok(GetResponse { etag: etag.to_owned(), content_version, length, response })
     }
 
     /// Deletes an object. Deleting a missing object succeeds.
@@ -179,8 +179,7 @@ impl Session {
             .with_header("x-amz-checksum-sha256", STANDARD.encode(Sha256::digest(&body)))
             .with_payload(Payload::Bytes(body.into()));
 
-        let body =
-            self.send(request).await.and_then(async |response| response.read_body(RESPONSE_BYTES_MAX).await).await;
+        let body = self.send_and_read_body(request, RESPONSE_BYTES_MAX).await;
         // With `Quiet`, only failures are listed.
         body.map(|body| String::from_utf8_lossy(&body).matches("<Error>").count())
     }
@@ -199,26 +198,17 @@ impl GetResponse {
             // object, because it matches the truncated body.
             let length = if self.response.header("content-range").is_some() { self.length } else { expected.len() };
             let mut received_bytes = 0;
-            loop {
-                match self.response.next_bytes().await {
-                    Outcome::Ok(Some(data)) => {
-                        if let Err(mismatch) = expected.check(offset + received_bytes, &data) {
-                            return Outcome::Ok(Err(mismatch));
-                        }
-                        received_bytes += data.len() as u64;
-                    }
-                    Outcome::Ok(None) if received_bytes == length => return Outcome::Ok(Ok(received_bytes)),
-                    Outcome::Ok(None) => {
-                        return Outcome::Ok(Err(ContentMismatch::Length {
-                            expected: length,
-                            received: received_bytes,
-                        }));
-                    }
-                    Outcome::Rejected(rejection) => return Outcome::Rejected(rejection),
-                    Outcome::Unsent(reason) => return Outcome::Unsent(reason),
-                    Outcome::Unknown(error) => return Outcome::Unknown(error),
+            while let Some(data) = try_outcome!(self.response.next_bytes().await) {
+                if let Err(mismatch) = expected.check(offset + received_bytes, &data) {
+                    return Outcome::Ok(Err(mismatch));
                 }
+                received_bytes += data.len() as u64;
             }
+
+            if received_bytes != length {
+                return Outcome::Ok(Err(ContentMismatch::Length { expected: length, received: received_bytes }));
+            }
+            Outcome::Ok(Ok(received_bytes))
         })
     }
 }
@@ -228,17 +218,4 @@ pub(super) fn parse_put_response(response: &RawResponse) -> Outcome<PutResponse>
         Some(etag) => Outcome::Ok(PutResponse { etag: etag.to_owned() }),
         None => Outcome::Unknown(ResponseError::Malformed("a write was answered without an ETag".into())),
     }
-}
-
-fn parse_get_response(response: RawResponse) -> Outcome<GetResponse> {
-    let numeric_header = |name| response.header(name).and_then(|text| text.parse().ok());
-    let (Some(etag), Some(length)) = (response.header("etag"), numeric_header("content-length")) else {
-        return Outcome::Unknown(ResponseError::Malformed("a read was answered without ETag or Content-Length".into()));
-    };
-    Outcome::Ok(GetResponse {
-        etag: etag.to_owned(),
-        content_version: numeric_header(CONTENT_VERSION_HEADER),
-        length,
-        response,
-    })
 }

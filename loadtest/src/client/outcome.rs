@@ -1,5 +1,7 @@
 //! The outcome of a request, as far as the client can know it.
 
+use crate::oracle::WriteOutcome;
+
 /// The result of a request. [`Outcome::Ok`] means that it took effect. [`Outcome::Unsent`] and a rejection for which
 /// [`Rejection::had_no_effect`] holds mean that it did not and never will. In all other cases it may have taken effect.
 #[derive(Debug)]
@@ -12,6 +14,19 @@ pub enum Outcome<T> {
     /// No valid response arrived. The request may have been executed, or may be executed later.
     Unknown(ResponseError),
 }
+
+/// The `?` operator for an [`Outcome`]: evaluates to the value of a success, and returns any other outcome.
+macro_rules! try_outcome {
+    ($outcome:expr) => {
+        match $outcome {
+            Outcome::Ok(value) => value,
+            Outcome::Rejected(rejection) => return Outcome::Rejected(rejection),
+            Outcome::Unsent(reason) => return Outcome::Unsent(reason),
+            Outcome::Unknown(error) => return Outcome::Unknown(error),
+        }
+    };
+}
+pub(crate) use try_outcome;
 
 /// An error response.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -70,6 +85,16 @@ impl<T> Outcome<T> {
         }
     }
 
+    /// Whether a write with this outcome took effect.
+    pub fn write_outcome(&self) -> WriteOutcome {
+        match self {
+            Self::Ok(_) => WriteOutcome::Acknowledged,
+            Self::Rejected(rejection) if rejection.had_no_effect() => WriteOutcome::Rejected,
+            Self::Unsent(_) => WriteOutcome::Rejected,
+            Self::Rejected(_) | Self::Unknown(_) => WriteOutcome::Unknown,
+        }
+    }
+
     /// Returns the value of a success.
     ///
     /// # Errors
@@ -85,22 +110,13 @@ impl<T> Outcome<T> {
 
     /// Changes the value of a success.
     pub fn map<U>(self, transform: impl FnOnce(T) -> U) -> Outcome<U> {
-        match self {
-            Self::Ok(value) => Outcome::Ok(transform(value)),
-            Self::Rejected(rejection) => Outcome::Rejected(rejection),
-            Self::Unsent(reason) => Outcome::Unsent(reason),
-            Self::Unknown(error) => Outcome::Unknown(error),
-        }
+        Outcome::Ok(transform(try_outcome!(self)))
     }
 
     /// Calls `next` with the value of a success, and passes any other outcome through.
     pub async fn and_then<U>(self, next: impl AsyncFnOnce(T) -> Outcome<U>) -> Outcome<U> {
-        match self {
-            Self::Ok(value) => next(value).await,
-            Self::Rejected(rejection) => Outcome::Rejected(rejection),
-            Self::Unsent(reason) => Outcome::Unsent(reason),
-            Self::Unknown(error) => Outcome::Unknown(error),
-        }
+        let value = try_outcome!(self);
+        next(value).await
     }
 
     /// Returns the value of a success, and treats any other outcome as an error.

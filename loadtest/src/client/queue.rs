@@ -3,7 +3,7 @@
 
 use super::{
     body::Payload,
-    outcome::{Outcome, ResponseError},
+    outcome::{Outcome, ResponseError, try_outcome},
     raw::RawRequest,
     session::Session,
 };
@@ -136,13 +136,11 @@ impl Session {
         action: &str,
         fields: impl IntoIterator<Item = (&'static str, Value)>,
     ) -> Outcome<T> {
-        let response = self.send(sqs_request(action, fields)).await;
-        let body = response.and_then(async |response| response.read_body(RESPONSE_BYTES_MAX).await).await;
-        body.and_then(async |body| match serde_json::from_slice(&body) {
+        let body = try_outcome!(self.send_and_read_body(sqs_request(action, fields), RESPONSE_BYTES_MAX).await);
+        match serde_json::from_slice(&body) {
             Ok(document) => Outcome::Ok(document),
             Err(error) => Outcome::Unknown(ResponseError::Malformed(format!("{action}: {error}"))),
-        })
-        .await
+        }
     }
 }
 

@@ -2,7 +2,7 @@
 
 use super::{
     body::Payload,
-    outcome::{Outcome, ResponseError},
+    outcome::{Outcome, ResponseError, try_outcome},
 };
 use bytes::{Bytes, BytesMut};
 use futures::future::BoxFuture;
@@ -114,18 +114,13 @@ impl RawResponse {
     pub fn read_body(mut self, limit: usize) -> BoxFuture<'static, Outcome<Bytes>> {
         Box::pin(async move {
             let mut buffer = BytesMut::new();
-            loop {
-                match self.next_bytes().await {
-                    Outcome::Ok(None) => return Outcome::Ok(buffer.freeze()),
-                    Outcome::Ok(Some(data)) if buffer.len() + data.len() > limit => {
-                        return Outcome::Unknown(ResponseError::Malformed(format!("more than {limit} bytes")));
-                    }
-                    Outcome::Ok(Some(data)) => buffer.extend_from_slice(&data),
-                    Outcome::Rejected(rejection) => return Outcome::Rejected(rejection),
-                    Outcome::Unsent(reason) => return Outcome::Unsent(reason),
-                    Outcome::Unknown(error) => return Outcome::Unknown(error),
+            while let Some(data) = try_outcome!(self.next_bytes().await) {
+                if buffer.len() + data.len() > limit {
+                    return Outcome::Unknown(ResponseError::Malformed(format!("more than {limit} bytes")));
                 }
+                buffer.extend_from_slice(&data);
             }
+            Outcome::Ok(buffer.freeze())
         })
     }
 }

@@ -3,7 +3,7 @@
 use super::{
     body::Payload,
     connection::{Connection, SendResult},
-    outcome::{Outcome, Rejection, ResponseError},
+    outcome::{Outcome, Rejection, ResponseError, try_outcome},
     raw::{RawRequest, RawResponse},
     sign::{self, PayloadSigning, SigningCache},
     transport::{CustomNetwork, Transport},
@@ -13,6 +13,7 @@ use crate::{
     tls::TlsClient,
 };
 use bulkhead_model::headers;
+use bytes::Bytes;
 use futures::future::BoxFuture;
 use http::{HeaderName, HeaderValue, Method, Request, StatusCode};
 use serde::{Deserialize, de::DeserializeOwned};
@@ -235,19 +236,19 @@ impl Session {
             // The connection is taken out and put back only after a successful exchange, so that the rest of an earlier
             // exchange is never read as the next response.
             let connection = self.connection.take();
-            let response = match tokio::time::timeout(self.timeout, self.exchange(connection, request)).await {
-                Err(_) => return Outcome::Unknown(ResponseError::TimedOut),
-                Ok(Outcome::Ok((connection, response))) => {
-                    self.connection = Some(connection);
-                    RawResponse::new(response, self.timeout)
-                }
-                Ok(Outcome::Rejected(rejection)) => return Outcome::Rejected(rejection),
-                Ok(Outcome::Unsent(reason)) => return Outcome::Unsent(reason),
-                Ok(Outcome::Unknown(error)) => return Outcome::Unknown(error),
-            };
+            let exchange = tokio::time::timeout(self.timeout, self.exchange(connection, request)).await;
+            let (connection, response) = try_outcome!(exchange.unwrap_or(Outcome::Unknown(ResponseError::TimedOut)));
+            self.connection = Some(connection);
 
+            let response = RawResponse::new(response, self.timeout);
             if response.status.is_success() { Outcome::Ok(response) } else { parse_rejection(response).await }
         })
+    }
+
+    /// Sends one request and reads the response's body, which may have up to `limit` bytes.
+    pub(super) async fn send_and_read_body(&mut self, raw_request: RawRequest<'_>, limit: usize) -> Outcome<Bytes> {
+        let response = try_outcome!(self.send(raw_request).await);
+        response.read_body(limit).await
     }
 
     /// Sends one request and parses the XML response, which may have up to `limit` bytes.
@@ -257,12 +258,11 @@ impl Session {
         raw_request: RawRequest<'_>,
         limit: usize,
     ) -> Outcome<T> {
-        let body = self.send(raw_request).await.and_then(async |response| response.read_body(limit).await).await;
-        body.and_then(async |body| match quick_xml::de::from_str(&String::from_utf8_lossy(&body)) {
+        let body = try_outcome!(self.send_and_read_body(raw_request, limit).await);
+        match quick_xml::de::from_str(&String::from_utf8_lossy(&body)) {
             Ok(document) => Outcome::Ok(document),
             Err(error) => Outcome::Unknown(ResponseError::Malformed(format!("{operation_name}: {error}"))),
-        })
-        .await
+        }
     }
 
     /// Sends a request. If the server closed the connection while it was idle, nothing was written, so the request is
@@ -281,14 +281,12 @@ impl Session {
             }
         }
 
-        self.connect()
-            .await
-            .and_then(async |mut connection| match connection.send(request).await {
-                SendResult::Responded(response) => Outcome::Ok((connection, response)),
-                SendResult::ConnectionLost(error) => Outcome::Unknown(error),
-                SendResult::NotWritten(_) => Outcome::Unsent("a new connection was closed at once".to_owned()),
-            })
-            .await
+        let mut connection = try_outcome!(self.connect().await);
+        match connection.send(request).await {
+            SendResult::Responded(response) => Outcome::Ok((connection, response)),
+            SendResult::ConnectionLost(error) => Outcome::Unknown(error),
+            SendResult::NotWritten(_) => Outcome::Unsent("a new connection was closed at once".to_owned()),
+        }
     }
 
     /// Connects, trying the next address if one does not respond. This is safe because nothing has been sent yet.
@@ -343,36 +341,22 @@ impl Session {
 }
 
 async fn parse_rejection(response: RawResponse) -> Outcome<RawResponse> {
-    let status = response.status;
-    let retry_after = response.header("retry-after").and_then(|seconds| seconds.parse().ok());
-    let not_executed = response.header(headers::NOT_EXECUTED).is_some();
-    if status == StatusCode::NOT_MODIFIED {
-        let code = "NotModified".into();
-        let message = String::new();
+    if response.status == StatusCode::NOT_MODIFIED {
         return Outcome::Rejected(Rejection {
             status: 304,
-            code,
-            message,
+            code: "NotModified".into(),
+            message: String::new(),
             retry_after_seconds: None,
             not_executed: true,
         });
     }
 
-    response
-        .read_body(SHORT_RESPONSE_BYTES_MAX)
-        .await
-        .and_then(async |body| {
-            let text = String::from_utf8_lossy(&body);
-            let document: ErrorDocument =
-                serde_json::from_str(&text).or_else(|_| quick_xml::de::from_str(&text)).unwrap_or_default();
-            let ErrorDocument { code, message } = document;
-            Outcome::Rejected(Rejection {
-                status: status.as_u16(),
-                code,
-                message,
-                retry_after_seconds: retry_after,
-                not_executed,
-            })
-        })
-        .await
+    let status = response.status.as_u16();
+    let retry_after_seconds = response.header("retry-after").and_then(|seconds| seconds.parse().ok());
+    let not_executed = response.header(headers::NOT_EXECUTED).is_some();
+    let body = try_outcome!(response.read_body(SHORT_RESPONSE_BYTES_MAX).await);
+    let text = String::from_utf8_lossy(&body);
+    let ErrorDocument { code, message } =
+        serde_json::from_str(&text).or_else(|_| quick_xml::de::from_str(&text)).unwrap_or_default();
+    Outcome::Rejected(Rejection { status, code, message, retry_after_seconds, not_executed })
 }

@@ -4,12 +4,17 @@
 //! The content of an object is generated from its key, so every read is verified and every write can be retried.
 
 use crate::{
-    client::{ListQuery, Outcome, PayloadSigning, PutRequest, S3Target, Session, create_first_bucket},
+    client::{
+        ListQuery, Outcome, Payload, PayloadSigning, PutRequest, RawRequest, S3Target, Session, create_first_bucket,
+        try_outcome,
+    },
     clock,
     closed_loop::{LoadWorker, OperationResult, join_tasks, spawn_for_each},
     fleet::ProcessInfo,
     workload::{ObjectContent, content::ContentMismatch},
 };
+use bulkhead_model::headers;
+use http::Method;
 use std::{net::SocketAddr, ops::Range, sync::Arc};
 
 const CONTENT_VERSION: u64 = 1;
@@ -26,6 +31,11 @@ pub struct LoadAccount {
 #[derive(Debug, Clone)]
 pub enum Request {
     Put {
+        key: String,
+        bytes: u64,
+    },
+    /// A PUT whose deadline has already passed, so that a node's admission control rejects it.
+    ExpiredPut {
         key: String,
         bytes: u64,
     },
@@ -140,7 +150,12 @@ impl BucketClient {
         Self { sessions, bucket: bucket.to_owned(), request_number: 0, continuation_token: None }
     }
 
-    pub async fn send(&mut self, request: &Request) -> VerifiedOutcome {
+    pub fn send(&mut self, request: &Request) -> impl Future<Output = VerifiedOutcome> {
+        self.send_observing(request, || ())
+    }
+
+    /// Like [`Self::send`]. For a GET, calls `before_body` when the wait for the response's headers is over.
+    pub async fn send_observing(&mut self, request: &Request, before_body: impl FnOnce()) -> VerifiedOutcome {
         let session_index = self.request_number as usize % self.sessions.len();
         let session = &mut self.sessions[session_index];
         let bucket = &self.bucket;
@@ -151,8 +166,17 @@ impl BucketClient {
                 let put = PutRequest::with_generated_content(bucket, key, CONTENT_VERSION, *bytes);
                 session.put(&put).await.map(|_| Ok(*bytes))
             }
+            Request::ExpiredPut { key, bytes } => {
+                let put = RawRequest::new(Method::PUT, bucket, key)
+                    .with_header(headers::DEADLINE_MS, "0")
+                    .with_payload(Payload::from_content(ObjectContent::new(key, CONTENT_VERSION, *bytes)));
+                session.send(put).await.map(|_| Ok(*bytes))
+            }
             Request::Get { key, bytes } => {
-                session.get_verified(bucket, key, ObjectContent::new(key, CONTENT_VERSION, *bytes)).await
+                let expected = ObjectContent::new(key, CONTENT_VERSION, *bytes);
+                let outcome = session.get(bucket, key).await;
+                before_body();
+                try_outcome!(outcome).verify(expected, 0).await
             }
             Request::Head { key } => session.head(bucket, key).await.map(|_| Ok(0)),
             Request::Delete { key } => session.delete(bucket, key).await.map(|()| Ok(0)),

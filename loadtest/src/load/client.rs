@@ -3,7 +3,7 @@
 
 use super::{
     engine::AccountState,
-    keys::{ExpectedKeyState, InFlightWrite, KeyStatus, KeyTracker, WriteOutcome},
+    keys::{ExpectedKeyState, InFlightWrite, KeyStatus, KeyTracker},
     recorder::{Recorder, RequestResult},
     scheduler::RequestQueue,
     workload::{KeyPopularity, RequestKind},
@@ -11,7 +11,7 @@ use super::{
 use crate::{
     client::{
         GetResponse, ListQuery, Outcome, PayloadSigning, PutRequest, Rejection, ResponseError, S3Target, Session,
-        WriteCondition,
+        WriteCondition, try_outcome,
     },
     clock,
     limits::MULTIPART_PART_BYTES,
@@ -59,13 +59,13 @@ impl Client {
         match kind {
             RequestKind::Put => self.put(key_number, WriteCondition::Unconditional).await,
             RequestKind::PutIfAbsent => self.put(key_number, WriteCondition::IfAbsent).await,
-            RequestKind::Get => self.get(key_number).await,
-            RequestKind::GetRange => self.get_range(key_number, random_bits).await,
-            RequestKind::Head => self.head(key_number).await,
+            RequestKind::Get => read_result(self.account.get(&mut self.session, key_number).await),
+            RequestKind::GetRange => read_result(self.get_range(key_number, random_bits).await),
+            RequestKind::Head => read_result(self.head(key_number).await),
             RequestKind::Delete => self.delete(key_number).await,
             RequestKind::List => self.list(key_number, None).await,
             RequestKind::ListPrefixes => self.list(key_number, Some("/")).await,
-            RequestKind::Multipart => self.upload_multipart(key_number).await,
+            RequestKind::Multipart => to_request_result(self.upload_multipart(key_number).await),
         }
     }
 
@@ -99,23 +99,15 @@ impl Client {
         let put =
             PutRequest { bucket: &self.account.bucket, key: &key_name, content_version: version, content, condition };
         let outcome = self.session.put(&put).await;
-        let new_status = KeyStatus::Version(version);
+        self.account.keys.end_write(key_number, KeyStatus::Version(version), outcome.write_outcome());
 
-        // `If-None-Match: *` was rejected because the key exists, which is a correct response.
-        if let Outcome::Rejected(Rejection { status: 412, .. }) = outcome
-            && requires_absent
-        {
-            self.account.keys.end_write(key_number, WriteOutcome::NotApplied);
-            return RequestResult::Success { bytes: 0 };
-        }
-
-        let violated_condition =
-            requires_absent && matches!((&outcome, previous_status), (Outcome::Ok(_), Some(KeyStatus::Version(_))));
-        let result = self.finish_write(key_number, new_status, outcome.map(|_| content.len()));
-        if violated_condition {
-            RequestResult::WrongResponse(format!("{key_name}: If-None-Match: * wrote over {previous_status:?}"))
-        } else {
-            result
+        match outcome {
+            // `If-None-Match: *` was rejected because the key exists, which is a correct response.
+            Outcome::Rejected(Rejection { status: 412, .. }) if requires_absent => RequestResult::Success { bytes: 0 },
+            Outcome::Ok(_) if requires_absent && matches!(previous_status, Some(KeyStatus::Version(_))) => {
+                RequestResult::WrongResponse(format!("{key_name}: If-None-Match: * wrote over {previous_status:?}"))
+            }
+            outcome => to_request_result(outcome.map(|_| content.len())),
         }
     }
 
@@ -124,137 +116,51 @@ impl Client {
             return RequestResult::NoFreeKey;
         };
         let outcome = self.session.delete(&self.account.bucket, &KeyTracker::key_name(key_number)).await;
-        self.finish_write(key_number, KeyStatus::Absent, outcome.map(|()| 0))
+        self.account.keys.end_write(key_number, KeyStatus::Absent, outcome.write_outcome());
+        to_request_result(outcome.map(|()| 0))
     }
 
     /// Uploads a multipart object. It uses a separate key prefix, because its size differs from the size that readers
     /// expect for ordinary keys.
-    async fn upload_multipart(&mut self, key_number: u32) -> RequestResult {
+    async fn upload_multipart(&mut self, key_number: u32) -> Outcome<u64> {
         let key_name = format!("multipart/{}", KeyTracker::key_name(key_number));
         let bucket = self.account.bucket.clone();
         let content = ObjectContent::new(&key_name, 1, MULTIPART_PARTS * MULTIPART_PART_BYTES);
-        let upload = match self.session.create_upload(&bucket, &key_name, 1).await {
-            Outcome::Ok(upload) => upload,
-            other => return to_request_result(other.map(|_| 0)),
-        };
+        let upload = try_outcome!(self.session.create_upload(&bucket, &key_name, 1).await);
 
         let mut parts = Vec::new();
         for number in 0..MULTIPART_PARTS {
             let range = number * MULTIPART_PART_BYTES..(number + 1) * MULTIPART_PART_BYTES;
-            match self.session.upload_part(&upload, number as u32 + 1, content, range).await {
-                Outcome::Ok(part) => parts.push(part),
-                other => return to_request_result(other.map(|_| 0)),
-            }
+            parts.push(try_outcome!(self.session.upload_part(&upload, number as u32 + 1, content, range).await));
         }
 
-        let outcome = self.session.complete_upload(&upload, &parts, &WriteCondition::Unconditional).await;
-        to_request_result(outcome.map(|_| content.len()))
+        self.session.complete_upload(&upload, &parts, &WriteCondition::Unconditional).await.map(|_| content.len())
     }
 
-    fn finish_write(&self, key_number: u32, new_status: KeyStatus, outcome: Outcome<u64>) -> RequestResult {
-        let write_outcome = match &outcome {
-            Outcome::Ok(_) => WriteOutcome::Applied(new_status),
-            Outcome::Rejected(rejection) if rejection.had_no_effect() => WriteOutcome::NotApplied,
-            Outcome::Unsent(_) => WriteOutcome::NotApplied,
-            Outcome::Rejected(_) | Outcome::Unknown(_) => WriteOutcome::Unknown(new_status),
-        };
-        self.account.keys.end_write(key_number, write_outcome);
-        to_request_result(outcome)
-    }
-
-    async fn get(&mut self, key_number: u32) -> RequestResult {
+    async fn get_range(&mut self, key_number: u32, random_bits: u64) -> CheckedRead {
         let key_name = KeyTracker::key_name(key_number);
         let expected = self.account.keys.begin_read(key_number);
-        match self.session.get(&self.account.bucket, &key_name).await {
-            Outcome::Ok(get_response) => {
-                let version = get_response.content_version.unwrap_or(0);
-                let length = get_response.length;
-                let content = self.content(&key_name, version);
-                match get_response.verify(content, 0).await {
-                    Outcome::Ok(Ok(bytes)) if bytes == content.len() => {
-                        self.check_read(key_number, &expected, KeyStatus::Version(version), bytes)
-                    }
-                    Outcome::Ok(Ok(_)) => {
-                        RequestResult::WrongResponse(format!("{key_name} version {version} has {length} bytes"))
-                    }
-                    Outcome::Ok(Err(mismatch)) => {
-                        RequestResult::WrongResponse(format!("{key_name} version {version}: {mismatch}"))
-                    }
-                    other => to_request_result(other.map(|_| 0)),
-                }
-            }
-            other => self.check_read_without_object(key_number, &expected, other),
-        }
-    }
-
-    async fn get_range(&mut self, key_number: u32, random_bits: u64) -> RequestResult {
-        let key_name = KeyTracker::key_name(key_number);
-        let expected = self.account.keys.begin_read(key_number);
-        let Some(version) = expected.version() else { return self.get(key_number).await };
+        let Some(version) = expected.version() else { return self.account.get(&mut self.session, key_number).await };
         let length = self.content(&key_name, version).len();
         let from = random_bits % length.max(1) * 9 / 10;
         let range = from..(from + length / 10 + 1).min(length.max(1));
 
-        match self.session.get_range(&self.account.bucket, &key_name, range.clone()).await {
-            Outcome::Ok(get_response) => {
-                let read_version = get_response.content_version.unwrap_or(0);
-                match get_response.verify(self.content(&key_name, read_version), range.start).await {
-                    Outcome::Ok(Ok(bytes)) => {
-                        self.check_read(key_number, &expected, KeyStatus::Version(read_version), bytes)
-                    }
-                    Outcome::Ok(Err(mismatch)) => {
-                        RequestResult::WrongResponse(format!("{key_name} version {read_version}: {mismatch}"))
-                    }
-                    other => to_request_result(other.map(|_| 0)),
-                }
-            }
+        match self.session.get_range(&self.account.bucket, &key_name, range).await {
             // A shorter version has replaced the object since the range was chosen.
             Outcome::Rejected(Rejection { status: 416, .. })
                 if self.account.keys.may_have_changed(key_number, &expected) =>
             {
-                RequestResult::Success { bytes: 0 }
+                Outcome::Ok(Ok(None))
             }
-            other => self.check_read_without_object(key_number, &expected, other),
+            outcome => self.account.check_read(key_number, &key_name, &expected, ReadKind::From(from), outcome).await,
         }
     }
 
-    async fn head(&mut self, key_number: u32) -> RequestResult {
+    async fn head(&mut self, key_number: u32) -> CheckedRead {
         let key_name = KeyTracker::key_name(key_number);
         let expected = self.account.keys.begin_read(key_number);
-        match self.session.head(&self.account.bucket, &key_name).await {
-            Outcome::Ok(GetResponse { content_version: version, length, .. }) => {
-                let version = version.unwrap_or(0);
-                if length != self.content(&key_name, version).len() {
-                    return RequestResult::WrongResponse(format!(
-                        "{key_name} version {version} is said to have {length} bytes"
-                    ));
-                }
-                self.check_read(key_number, &expected, KeyStatus::Version(version), 0)
-            }
-            other => self.check_read_without_object(key_number, &expected, other),
-        }
-    }
-
-    /// Evaluates a read that did not return an object.
-    fn check_read_without_object(
-        &self,
-        key_number: u32,
-        expected: &ExpectedKeyState,
-        outcome: Outcome<GetResponse>,
-    ) -> RequestResult {
-        match outcome {
-            Outcome::Rejected(Rejection { status: 404, .. }) => {
-                self.check_read(key_number, expected, KeyStatus::Absent, 0)
-            }
-            other => to_request_result(other.map(|_| 0)),
-        }
-    }
-
-    fn check_read(&self, key_number: u32, expected: &ExpectedKeyState, status: KeyStatus, bytes: u64) -> RequestResult {
-        match self.account.keys.end_read(key_number, expected, status) {
-            Ok(()) => RequestResult::Success { bytes },
-            Err(message) => RequestResult::WrongResponse(message),
-        }
+        let outcome = self.session.head(&self.account.bucket, &key_name).await;
+        self.account.check_read(key_number, &key_name, &expected, ReadKind::Head, outcome).await
     }
 
     async fn list(&mut self, key_number: u32, delimiter: Option<&str>) -> RequestResult {
@@ -264,6 +170,70 @@ impl Client {
         };
         let query = ListQuery { bucket: &self.account.bucket, prefix: &prefix, delimiter, max_keys: None };
         to_request_result(self.session.list_page(&query, None).await.map(|_| 0))
+    }
+}
+
+/// The number of bytes that a read returned, or `None` if it returned no object. The error describes a wrong response.
+pub(super) type CheckedRead = Outcome<Result<Option<u64>, String>>;
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum ReadKind {
+    Whole,
+    /// A range that starts at this offset.
+    From(u64),
+    Head,
+}
+
+impl AccountState {
+    /// Reads a whole object and checks it.
+    pub(super) async fn get(&self, session: &mut Session, key_number: u32) -> CheckedRead {
+        let key_name = KeyTracker::key_name(key_number);
+        let expected = self.keys.begin_read(key_number);
+        let outcome = session.get(&self.bucket, &key_name).await;
+        self.check_read(key_number, &key_name, &expected, ReadKind::Whole, outcome).await
+    }
+
+    /// Checks that a response has the content of the version that it reports, and that the key may have that version.
+    async fn check_read(
+        &self,
+        key_number: u32,
+        key_name: &str,
+        expected: &ExpectedKeyState,
+        kind: ReadKind,
+        outcome: Outcome<GetResponse>,
+    ) -> CheckedRead {
+        if let Outcome::Rejected(Rejection { status: 404, .. }) = outcome {
+            return Outcome::Ok(self.keys.end_read(key_number, expected, KeyStatus::Absent).map(|()| None));
+        }
+
+        let response = try_outcome!(outcome);
+        let length = response.length;
+        let version = response.content_version.unwrap_or(0);
+        let content = self.group.sizes.content_for(key_name, version);
+        let verified_bytes = match kind {
+            ReadKind::Whole => try_outcome!(response.verify(content, 0).await),
+            ReadKind::From(offset) => try_outcome!(response.verify(content, offset).await),
+            ReadKind::Head => Ok(0),
+        };
+
+        Outcome::Ok(match verified_bytes {
+            Err(mismatch) => Err(format!("{key_name} version {version}: {mismatch}")),
+            Ok(bytes) if kind == ReadKind::Whole && bytes != content.len() => {
+                Err(format!("{key_name} version {version} has {length} bytes"))
+            }
+            Ok(_) if kind == ReadKind::Head && length != content.len() => {
+                Err(format!("{key_name} version {version} is said to have {length} bytes"))
+            }
+            Ok(bytes) => self.keys.end_read(key_number, expected, KeyStatus::Version(version)).map(|()| Some(bytes)),
+        })
+    }
+}
+
+fn read_result(read: CheckedRead) -> RequestResult {
+    match read {
+        Outcome::Ok(Ok(bytes)) => RequestResult::Success { bytes: bytes.unwrap_or(0) },
+        Outcome::Ok(Err(message)) => RequestResult::WrongResponse(message),
+        failure => to_request_result(failure.map(|_| 0)),
     }
 }
 

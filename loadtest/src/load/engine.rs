@@ -83,34 +83,24 @@ impl LoadEngine {
     /// # Errors
     /// Fails if the number of accounts is wrong, or a key cannot be written.
     pub async fn prepare(workload: Workload, accounts: Vec<LoadAccount>, seed: u64) -> anyhow::Result<Self> {
-        let groups: Vec<Arc<AccountGroup>> = workload.groups.iter().cloned().map(Arc::new).collect();
-        let group_per_account = groups
-            .iter()
-            .enumerate()
-            .flat_map(|(group_index, group)| (0..group.account_count).map(move |_| (group_index, group)));
-        let expected_accounts: usize = groups.iter().map(|group| group.account_count as usize).sum();
+        let expected_accounts: usize = workload.groups.iter().map(|group| group.account_count as usize).sum();
         anyhow::ensure!(
             accounts.len() == expected_accounts,
             "the workload has {expected_accounts} accounts, and {} are given",
             accounts.len()
         );
 
-        let account_states: Vec<Arc<AccountState>> = group_per_account
-            .zip(accounts)
-            .map(|((group_index, group), LoadAccount { target, bucket })| {
-                Arc::new(AccountState {
-                    group: group.clone(),
-                    group_index,
-                    target,
-                    bucket,
-                    keys: KeyTracker::new(group.keys_per_account),
-                })
-            })
-            .collect();
-
-        for account in &account_states {
-            fill::fill(account).await?;
+        let mut accounts = accounts.into_iter();
+        let mut account_states = Vec::new();
+        for (group_index, group) in workload.groups.iter().cloned().map(Arc::new).enumerate() {
+            for LoadAccount { target, bucket } in accounts.by_ref().take(group.account_count as usize) {
+                let keys = KeyTracker::new(group.keys_per_account);
+                let account = Arc::new(AccountState { group: group.clone(), group_index, target, bucket, keys });
+                fill::fill(&account).await?;
+                account_states.push(account);
+            }
         }
+
         Ok(Self {
             workload,
             seed,
@@ -264,31 +254,16 @@ impl LoadEngine {
         schedule_stats: &ScheduleStats,
         cpu_share: f64,
     ) -> LoadReport {
-        let group_names = self.workload.groups.iter().map(|group| group.name.clone());
-        let results: Vec<PhaseResult> = phases
-            .iter()
-            .enumerate()
-            .map(|(phase_index, phase)| PhaseResult {
-                name: phase.name.clone(),
-                seconds: phase.duration.as_secs_f64(),
-                scale: phase.scale,
-                groups: group_names
-                    .clone()
-                    .zip(recorders)
-                    .enumerate()
-                    .map(|(group_index, (name, recorder))| {
-                        (
-                            name,
-                            recorder.phase_result(
-                                phase_index,
-                                phase.duration,
-                                schedule_stats.offered[phase_index][group_index],
-                            ),
-                        )
-                    })
-                    .collect(),
-            })
-            .collect();
+        let phase_result = |(phase_index, phase): (usize, &LoadPhase)| {
+            let mut groups = BTreeMap::new();
+            for (group_index, group) in self.workload.groups.iter().enumerate() {
+                let offered = schedule_stats.offered[phase_index][group_index];
+                let result = recorders[group_index].phase_result(phase_index, phase.duration, offered);
+                groups.insert(group.name.clone(), result);
+            }
+            PhaseResult { name: phase.name.clone(), seconds: phase.duration.as_secs_f64(), scale: phase.scale, groups }
+        };
+        let results: Vec<PhaseResult> = phases.iter().enumerate().map(phase_result).collect();
 
         let skipped_no_free_key: u64 =
             results.iter().flat_map(|phase| phase.groups.values()).map(|group| group.total.skipped_no_free_key).sum();

@@ -2,12 +2,13 @@
 
 use super::{
     engine::AccountState,
-    keys::{InFlightWrite, KeyStatus, KeyTracker, WriteOutcome},
+    keys::{InFlightWrite, KeyStatus, KeyTracker},
 };
 use crate::{
     client::{PayloadSigning, Session},
     closed_loop::{join_tasks, spawn_for_each},
     limits::FILL_AND_VERIFY_CONNECTIONS,
+    oracle::WriteOutcome,
 };
 use std::sync::Arc;
 
@@ -33,6 +34,6 @@ async fn write(account: &AccountState, session: &mut Session, preferred_key_numb
         .ensure_object(&account.bucket, &key_name, version, content)
         .await
         .require_ok(&format!("filling {key_name}"))?;
-    account.keys.end_write(key_number, WriteOutcome::Applied(KeyStatus::Version(version)));
+    account.keys.end_write(key_number, KeyStatus::Version(version), WriteOutcome::Acknowledged);
     Ok(())
 }

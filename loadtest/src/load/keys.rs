@@ -6,17 +6,18 @@
 //! of that write or the last acknowledged version, and no other. The load report includes the number of keys with such
 //! writes.
 
-use crate::limits::UNKNOWN_WRITES_PER_KEY_MAX;
+use crate::{limits::UNKNOWN_WRITES_PER_KEY_MAX, oracle::WriteOutcome};
 use parking_lot::Mutex;
 
 /// Whether a key exists, and if so, the version of its content.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum KeyStatus {
+    #[default]
     Absent,
     Version(u64),
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct KeyState {
     status: KeyStatus,
     /// The number of writes started so far, which is also the version of the last one.
@@ -41,17 +42,6 @@ pub struct InFlightWrite {
     pub version: u64,
     /// The state before the write, if it is known for certain.
     pub previous_status: Option<KeyStatus>,
-}
-
-/// The outcome of a write.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum WriteOutcome {
-    /// The write took effect and left this state.
-    Applied(KeyStatus),
-    /// The write certainly had no effect.
-    NotApplied,
-    /// The write may take effect at any time, and then leaves this state.
-    Unknown(KeyStatus),
 }
 
 /// The expected state of a key when a read started.
@@ -80,18 +70,7 @@ pub struct KeyTracker {
 
 impl KeyTracker {
     pub fn new(count: u32) -> Self {
-        let absent = || {
-            let unknown_writes = Vec::new();
-            Mutex::new(KeyState {
-                status: KeyStatus::Absent,
-                writes_started: 0,
-                is_writing: false,
-                unknown_writes,
-                is_untracked: false,
-            })
-        };
-
-        Self { states: (0..count).map(|_| absent()).collect() }
+        Self { states: (0..count).map(|_| Mutex::default()).collect() }
     }
 
     pub fn count(&self) -> u32 {
@@ -123,16 +102,17 @@ impl KeyTracker {
         })
     }
 
-    pub fn end_write(&self, key_number: u32, outcome: WriteOutcome) {
+    /// Ends a write that leaves the key with `status` if it takes effect.
+    pub fn end_write(&self, key_number: u32, status: KeyStatus, outcome: WriteOutcome) {
         let mut state = self.states[key_number as usize].lock();
         state.is_writing = false;
         match outcome {
-            WriteOutcome::Applied(status) => state.status = status,
-            WriteOutcome::NotApplied => {}
-            WriteOutcome::Unknown(_) if state.unknown_writes.len() >= UNKNOWN_WRITES_PER_KEY_MAX => {
+            WriteOutcome::Acknowledged => state.status = status,
+            WriteOutcome::Rejected => {}
+            WriteOutcome::Unknown if state.unknown_writes.len() >= UNKNOWN_WRITES_PER_KEY_MAX => {
                 state.is_untracked = true
             }
-            WriteOutcome::Unknown(status) => state.unknown_writes.push(status),
+            WriteOutcome::Unknown => state.unknown_writes.push(status),
         }
     }
 
@@ -187,7 +167,7 @@ mod tests {
         assert_eq!(previous, Some(KeyStatus::Absent));
 
         let overlapping_read = keys.begin_read(key_number);
-        keys.end_write(key_number, WriteOutcome::Applied(KeyStatus::Version(version)));
+        keys.end_write(key_number, KeyStatus::Version(version), WriteOutcome::Acknowledged);
         let expected = keys.begin_read(key_number);
         assert!(keys.end_read(key_number, &expected, KeyStatus::Version(version)).is_ok());
         assert!(keys.end_read(key_number, &expected, KeyStatus::Absent).is_err());
@@ -213,11 +193,11 @@ mod tests {
         assert_eq!(start_write(1), Some((1, 1)));
         assert_eq!(start_write(1), Some((0, 1)), "the next free key is used");
         assert_eq!(start_write(1), None);
-        keys.end_write(1, WriteOutcome::Unknown(KeyStatus::Version(1)));
-        keys.end_write(0, WriteOutcome::NotApplied);
+        keys.end_write(1, KeyStatus::Version(1), WriteOutcome::Unknown);
+        keys.end_write(0, KeyStatus::Version(1), WriteOutcome::Rejected);
         assert_eq!(keys.uncertain_count(), 1);
         assert_eq!(keys.begin_write(1), Some(InFlightWrite { key_number: 1, version: 2, previous_status: None }));
-        keys.end_write(1, WriteOutcome::Applied(KeyStatus::Version(2)));
+        keys.end_write(1, KeyStatus::Version(2), WriteOutcome::Acknowledged);
 
         let expected = keys.begin_read(1);
         assert!(
@@ -227,7 +207,7 @@ mod tests {
 
         assert!(keys.end_read(1, &expected, KeyStatus::Absent).is_err(), "the key was never deleted");
         for _ in 0..UNKNOWN_WRITES_PER_KEY_MAX {
-            keys.end_write(1, WriteOutcome::Unknown(KeyStatus::Version(1)));
+            keys.end_write(1, KeyStatus::Version(1), WriteOutcome::Unknown);
         }
 
         let expected = keys.begin_read(1);

@@ -31,6 +31,6 @@ pub use engine::{LoadEngine, LoadPhase};
 pub use open_loop::{FixedRateLoad, ScheduledResult, StopOnDrop};
 pub use progress::{ProgressDisplay, ProgressMode};
 pub use results::{ClientStats, GroupResult, LatencyQuantiles, LoadReport, PhaseResult, RequestStats, TickResult};
-pub use sizes::{ByteSize, SizeDistribution};
+pub use sizes::{ByteSize, SizeDistribution, choose_weighted};
 pub use verify::VerifyReport;
 pub use workload::{AccountGroup, KeyPopularity, RequestKind, WeightedOperation, Workload, WorkloadError};

@@ -5,7 +5,7 @@ use super::{
     results::{GroupResult, LatencyQuantiles, RequestStats, TickResult},
     workload::RequestKind,
 };
-use crate::{latency::LatencyHistogram, limits::REPORTED_VIOLATIONS_MAX};
+use crate::{closed_loop::add_error_counts, latency::LatencyHistogram, limits::REPORTED_VIOLATIONS_MAX};
 use parking_lot::Mutex;
 use std::{collections::BTreeMap, ops::RangeBounds, time::Duration};
 
@@ -49,6 +49,7 @@ impl SchedulePosition {
     }
 }
 
+#[derive(Default)]
 struct KindCounts {
     bytes: u64,
     latency: LatencyHistogram,
@@ -93,15 +94,7 @@ impl Recorder {
         let mut counts = self.counts.lock();
         let Counts { by_phase_and_kind: kinds, by_due_tick: ticks, successes_by_completion_tick: completed } =
             &mut *counts;
-        let kind_counts = kinds.entry((schedule_position.phase, kind)).or_insert_with(|| KindCounts {
-            bytes: 0,
-            latency: LatencyHistogram::default(),
-            shed: 0,
-            unsent: 0,
-            skipped_no_free_key: 0,
-            failed: BTreeMap::new(),
-        });
-
+        let kind_counts = kinds.entry((schedule_position.phase, kind)).or_default();
         let tick_counts = ticks.entry(schedule_position.due_tick()).or_insert_with(|| TickCounts {
             phase: schedule_position.phase,
             bytes: 0,
@@ -157,14 +150,12 @@ impl Recorder {
             counts.by_phase_and_kind.iter().filter(|((phase_index, _), _)| *phase_index == phase)
         {
             total_latency.merge(&kind_counts.latency);
-            kinds.insert(*kind, to_request_stats(kind_counts, &kind_counts.latency, duration));
+            kinds.insert(*kind, to_request_stats(kind_counts, duration));
         }
 
         let sum = |selector: fn(&RequestStats) -> u64| kinds.values().map(selector).sum::<u64>();
         let mut failures = BTreeMap::new();
-        for (message, count) in kinds.values().flat_map(|kind| &kind.failures) {
-            *failures.entry(message.clone()).or_default() += count;
-        }
+        kinds.values().for_each(|kind| add_error_counts(&mut failures, &kind.failures));
 
         let total = RequestStats {
             succeeded: sum(|kind| kind.succeeded),
@@ -210,7 +201,8 @@ impl Recorder {
     }
 }
 
-fn to_request_stats(kind_counts: &KindCounts, latency: &LatencyHistogram, duration: Duration) -> RequestStats {
+fn to_request_stats(kind_counts: &KindCounts, duration: Duration) -> RequestStats {
+    let latency = &kind_counts.latency;
     RequestStats {
         succeeded: latency.count(),
         per_second: latency.count() as f64 / duration.as_secs_f64().max(f64::MIN_POSITIVE),
@@ -233,23 +225,14 @@ mod tests {
         let schedule_position =
             SchedulePosition { phase: 1, offset: Duration::from_millis(3_985), tick_duration: Duration::from_secs(1) };
         let latency = Duration::from_millis(10);
-        recorder.record(schedule_position, RequestKind::Get, RequestResult::Success { bytes: 7 }, latency);
-        recorder.record(schedule_position, RequestKind::Put, RequestResult::Success { bytes: 1 }, latency * 3);
-        recorder.record(schedule_position, RequestKind::Put, RequestResult::Shed, latency);
-        recorder.record(
-            schedule_position,
-            RequestKind::Put,
-            RequestResult::Failed("500 InternalError".into()),
-            latency,
-        );
-        recorder.record(schedule_position, RequestKind::Put, RequestResult::Unsent, latency);
-        recorder.record(schedule_position, RequestKind::Put, RequestResult::NoFreeKey, latency);
-        recorder.record(
-            schedule_position,
-            RequestKind::Get,
-            RequestResult::WrongResponse("a/b: another version".into()),
-            latency,
-        );
+        let record = |kind, result, latency| recorder.record(schedule_position, kind, result, latency);
+        record(RequestKind::Get, RequestResult::Success { bytes: 7 }, latency);
+        record(RequestKind::Put, RequestResult::Success { bytes: 1 }, latency * 3);
+        record(RequestKind::Put, RequestResult::Shed, latency);
+        record(RequestKind::Put, RequestResult::Failed("500 InternalError".into()), latency);
+        record(RequestKind::Put, RequestResult::Unsent, latency);
+        record(RequestKind::Put, RequestResult::NoFreeKey, latency);
+        record(RequestKind::Get, RequestResult::WrongResponse("a/b: another version".into()), latency);
 
         let result = recorder.phase_result(1, Duration::from_secs(2), 6);
         assert_eq!((result.total.succeeded, result.total.bytes, result.total.shed, result.total.unsent), (2, 8, 1, 1));

@@ -4,6 +4,7 @@ use super::{
     engine::LoadPhase,
     open_loop::{Queue, dispatch_when_due},
     recorder::SchedulePosition,
+    sizes::choose_weighted,
     workload::{AccountGroup, RequestKind},
 };
 use crate::{clock, latency::LatencyHistogram};
@@ -151,14 +152,8 @@ fn phase_at(phases: &[LoadPhase], offset: Duration) -> Option<(usize, Duration)>
 }
 
 fn random_kind(group: &AccountGroup, rng: &mut StdRng) -> RequestKind {
-    let mut remaining = rng.random::<f64>() * group.operations.iter().map(|operation| operation.weight).sum::<f64>();
-    for operation in &group.operations {
-        if remaining < operation.weight {
-            return operation.kind;
-        }
-        remaining -= operation.weight;
-    }
-    group.operations.last().map_or(RequestKind::Get, |operation| operation.kind)
+    let kinds = group.operations.iter().map(|operation| (operation.kind, operation.weight));
+    choose_weighted(kinds, rng.random()).unwrap_or(RequestKind::Get)
 }
 
 #[cfg(test)]

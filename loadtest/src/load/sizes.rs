@@ -77,17 +77,24 @@ impl SizeDistribution {
                 ((low + (high - low) * quantile).exp().round() as u64).clamp(from.0, to.0)
             }
             Self::Histogram(weighted_sizes) => {
-                let mut remaining = quantile * weighted_sizes.iter().map(|(_, weight)| weight).sum::<f64>();
-                for (size, weight) in weighted_sizes {
-                    if remaining < *weight {
-                        return size.0;
-                    }
-                    remaining -= weight;
-                }
-                weighted_sizes.last().map_or(0, |(size, _)| size.0)
+                choose_weighted(weighted_sizes.iter().copied(), quantile).map_or(0, |size| size.0)
             }
         }
     }
+}
+
+/// Returns the item at `quantile`, from 0 to 1, if each item takes a share of that range in proportion to its weight.
+pub fn choose_weighted<T>(items: impl Iterator<Item = (T, f64)> + Clone, quantile: f64) -> Option<T> {
+    let mut remaining = quantile * items.clone().map(|(_, weight)| weight).sum::<f64>();
+    let mut last_item = None;
+    for (item, weight) in items {
+        if remaining < weight {
+            return Some(item);
+        }
+        remaining -= weight;
+        last_item = Some(item);
+    }
+    last_item
 }
 
 #[cfg(test)]

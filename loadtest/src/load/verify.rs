@@ -2,20 +2,17 @@
 
 use super::{
     engine::{AccountState, LoadEngine},
-    keys::{KeyStatus, KeyTracker},
+    keys::KeyTracker,
 };
 use crate::{
-    client::{Outcome, PayloadSigning, Rejection, Session},
+    client::{PayloadSigning, Session},
     clock,
+    closed_loop::{join_tasks, spawn_for_each},
     limits::{AVAILABILITY_TIMEOUT, FILL_AND_VERIFY_CONNECTIONS, POLL_INTERVAL, REPORTED_VIOLATIONS_MAX},
 };
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
-use std::sync::{
-    Arc,
-    atomic::{AtomicU32, Ordering},
-};
-use tokio::task::JoinSet;
+use std::sync::Arc;
 
 /// The result of reading all keys after a run.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -44,14 +41,15 @@ impl LoadEngine {
     pub async fn verify(&self) -> anyhow::Result<VerifyReport> {
         let report = Arc::new(Mutex::new(VerifyReport::default()));
         for account in self.accounts() {
-            let next_key_number = Arc::new(AtomicU32::new(0));
-            let mut readers = JoinSet::new();
-            for _ in 0..FILL_AND_VERIFY_CONNECTIONS {
-                readers.spawn(read_all(account.clone(), next_key_number.clone(), report.clone()));
-            }
-            while let Some(join_result) = readers.join_next().await {
-                join_result?;
-            }
+            let new_reader = |_| Reader {
+                account: account.clone(),
+                session: Session::new(account.target.clone(), PayloadSigning::Unsigned),
+                report: report.clone(),
+            };
+            let readers: Vec<Reader> = (0..FILL_AND_VERIFY_CONNECTIONS).map(new_reader).collect();
+            let key_numbers = 0..account.keys.count();
+            let tasks = spawn_for_each(readers, key_numbers, |reader, key_number| Box::pin(reader.read(key_number)));
+            join_tasks(tasks).await?;
         }
 
         let mut report = report.lock().clone();
@@ -60,83 +58,40 @@ impl LoadEngine {
     }
 }
 
-async fn read_all(account: Arc<AccountState>, next_key_number: Arc<AtomicU32>, report: Arc<Mutex<VerifyReport>>) {
-    let mut session = Session::new(account.target.clone(), PayloadSigning::Unsigned);
-    loop {
-        let key_number = next_key_number.fetch_add(1, Ordering::Relaxed);
-        if key_number >= account.keys.count() {
-            return;
-        }
+struct Reader {
+    account: Arc<AccountState>,
+    session: Session,
+    report: Arc<Mutex<VerifyReport>>,
+}
 
-        let read = read(&account, &mut session, key_number).await;
-        let mut report = report.lock();
+impl Reader {
+    /// Reads one key, retrying after failed requests, and adds the result to the report.
+    async fn read(&mut self, key_number: u32) -> anyhow::Result<()> {
+        let deadline = clock::now() + AVAILABILITY_TIMEOUT;
+        let read = loop {
+            let read = self.account.get(&mut self.session, key_number).await.require_ok("reading");
+            if read.is_ok() || clock::now() >= deadline {
+                break read;
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        };
+
+        let mut report = self.report.lock();
         report.keys += 1;
-
-        let example = match read {
-            ReadResult::Intact(bytes) => {
-                report.bytes += bytes;
-                None
-            }
-            ReadResult::Absent => {
-                report.absent += 1;
-                None
-            }
-            ReadResult::Wrong(message) => {
+        match read {
+            Ok(Ok(Some(bytes))) => report.bytes += bytes,
+            Ok(Ok(None)) => report.absent += 1,
+            Ok(Err(message)) => {
                 report.wrong += 1;
-                Some(message)
+                report.failure_examples.push(message);
             }
-            ReadResult::Unreadable(reason) => {
+            Err(reason) => {
                 report.unreadable += 1;
-                Some(format!("{}: {reason}", KeyTracker::key_name(key_number)))
+                report.failure_examples.push(format!("{}: {reason}", KeyTracker::key_name(key_number)));
             }
-        };
-
-        if report.failure_examples.len() < REPORTED_VIOLATIONS_MAX {
-            report.failure_examples.extend(example);
         }
-    }
-}
 
-enum ReadResult {
-    Intact(u64),
-    Absent,
-    Wrong(String),
-    Unreadable(String),
-}
-
-async fn read(account: &AccountState, session: &mut Session, key_number: u32) -> ReadResult {
-    let key_name = KeyTracker::key_name(key_number);
-    let deadline = clock::now() + AVAILABILITY_TIMEOUT;
-    loop {
-        let expected = account.keys.begin_read(key_number);
-        let reason = match session.get(&account.bucket, &key_name).await {
-            Outcome::Ok(get_response) => {
-                let version = get_response.content_version.unwrap_or(0);
-                let content = account.group.sizes.content_for(&key_name, version);
-                match get_response.verify(content, 0).await {
-                    Outcome::Ok(Ok(bytes)) if bytes == content.len() => {
-                        let check_result = account.keys.end_read(key_number, &expected, KeyStatus::Version(version));
-                        return check_result.map_or_else(ReadResult::Wrong, |()| ReadResult::Intact(bytes));
-                    }
-                    Outcome::Ok(Ok(bytes)) => {
-                        return ReadResult::Wrong(format!("{key_name} version {version} has {bytes} bytes"));
-                    }
-                    Outcome::Ok(Err(mismatch)) => {
-                        return ReadResult::Wrong(format!("{key_name} version {version}: {mismatch}"));
-                    }
-                    other => other.require_ok("reading").err().map(|error| error.to_string()),
-                }
-            }
-            Outcome::Rejected(Rejection { status: 404, .. }) => {
-                let check_result = account.keys.end_read(key_number, &expected, KeyStatus::Absent);
-                return check_result.map_or_else(ReadResult::Wrong, |()| ReadResult::Absent);
-            }
-            other => other.require_ok("reading").err().map(|error| error.to_string()),
-        };
-
-        if clock::now() >= deadline {
-            return ReadResult::Unreadable(reason.unwrap_or_default());
-        }
-        tokio::time::sleep(POLL_INTERVAL).await;
+        report.failure_examples.truncate(REPORTED_VIOLATIONS_MAX);
+        Ok(())
     }
 }

@@ -18,13 +18,11 @@ struct LedgerState {
 }
 
 /// Counts of operations.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, serde::Serialize)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct OperationCounts {
     pub puts_acknowledged: u64,
     pub deletes_acknowledged: u64,
-    #[serde(rename = "writes_unknown")]
     pub writes_with_unknown_outcome: u64,
-    #[serde(rename = "writes_refused")]
     pub writes_rejected: u64,
     pub reads_checked: u64,
     pub listings_checked: u64,

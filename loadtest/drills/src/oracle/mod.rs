@@ -10,4 +10,4 @@ mod property_tests;
 pub mod register;
 
 pub use ledger::{OperationCounts, WriteLedger};
-pub use register::{ReadResult, WriteId, WriteOutcome};
+pub use register::{ReadResult, WriteId};

@@ -10,17 +10,11 @@
 //! has observed a pending write, that write counts as executed and cannot reappear after the next acknowledged write. A
 //! correct store never causes a violation. If reads do not overlap writes, every violation is detected.
 
+pub use bulkhead_loadtest::oracle::WriteOutcome;
+
 /// The sequence number of a write to one key, starting at 1. It is also the version of the written content.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct WriteId(pub u64);
-
-/// The outcome of a write.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum WriteOutcome {
-    Acknowledged,
-    Rejected,
-    Unknown,
-}
 
 /// What a read returned.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

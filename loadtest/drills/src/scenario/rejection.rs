@@ -9,18 +9,15 @@ use super::bench::{find_serving_node, local_processes};
 use crate::service_under_test::{ServiceOptions, Tenant};
 use anyhow::Context as _;
 use bulkhead_loadtest::{
-    client::{Outcome, Payload, RawRequest, Session},
+    client::Outcome,
     clock,
     closed_loop::{LoadWorker, OperationResult, RunTiming},
     limits::AVAILABILITY_TIMEOUT,
-    load::LoadAccount,
+    load::{BucketClient, Request},
     report::parse_size,
     resource_meter::ResourceMeter,
-    workload::ObjectContent,
 };
-use bulkhead_model::headers;
 use clap::Args;
-use http::Method;
 use std::time::Duration;
 
 /// The highest allowed cost of rejecting a PUT, as a fraction of the cost of serving it.
@@ -58,6 +55,13 @@ impl ExpectedOutcome {
             Self::RejectedByRateLimit => LOW_WRITE_RATE_LIMIT,
         }
     }
+
+    fn request(self, key: String, bytes: u64) -> Request {
+        match self {
+            Self::Served | Self::RejectedByRateLimit => Request::Put { key, bytes },
+            Self::RejectedByAdmission => Request::ExpiredPut { key, bytes },
+        }
+    }
 }
 
 #[derive(Debug, Args)]
@@ -87,11 +91,14 @@ pub async fn run(options: &RejectionOptions) -> anyhow::Result<()> {
     let processes = local_processes(&service).await;
     let node = find_serving_node(&account, &processes).await.context("no node of the cell is on this machine")?;
     let resource_meter = ResourceMeter::new(&processes, service.cluster.data_dir());
-    let mut cpu_ms_per_put = Vec::new();
+    let mut cpu_ms_per_put: Vec<f64> = Vec::new();
 
     for expected in ExpectedOutcome::ALL {
         service.cluster.set_account_limits(id, &["--write-requests", expected.write_rate_limit()]).await?;
-        let new_client = |index| Client::new(&node, options.size, index, expected);
+        let new_client = |index: usize| {
+            let request = expected.request(format!("key/{index}"), options.size);
+            Client { client: node.client(), request, expected }
+        };
         let mut first_client = new_client(0);
         let is_limit_applied =
             clock::wait_until(AVAILABILITY_TIMEOUT, async || first_client.run_operation().await.error.is_none()).await;
@@ -107,16 +114,13 @@ pub async fn run(options: &RejectionOptions) -> anyhow::Result<()> {
         cpu_ms_per_put.push(cpu_ms);
     }
 
-    let cost_ratios = [
-        (ExpectedOutcome::RejectedByAdmission, cpu_ms_per_put[1] / cpu_ms_per_put[0]),
-        (ExpectedOutcome::RejectedByRateLimit, cpu_ms_per_put[2] / cpu_ms_per_put[0]),
-    ];
-
-    for (expected, cost_ratio) in cost_ratios {
+    let mut max_cost_ratio = 0.0_f64;
+    for (expected, cpu_ms) in ExpectedOutcome::ALL.into_iter().zip(&cpu_ms_per_put).skip(1) {
+        let cost_ratio = cpu_ms / cpu_ms_per_put[0];
         println!("a PUT {} costs {:.1}% of one that is served", expected.name(), cost_ratio * 100.0);
+        max_cost_ratio = max_cost_ratio.max(cost_ratio);
     }
 
-    let max_cost_ratio = cost_ratios.iter().map(|(_, cost_ratio)| *cost_ratio).fold(0.0, f64::max);
     anyhow::ensure!(
         max_cost_ratio <= REJECTION_COST_RATIO_MAX || options.report_only,
         "a refusal may cost at most {:.0}%",
@@ -127,34 +131,15 @@ pub async fn run(options: &RejectionOptions) -> anyhow::Result<()> {
 }
 
 struct Client {
-    session: Session,
-    bucket: String,
-    key: String,
-    object_bytes: u64,
+    client: BucketClient,
+    request: Request,
     expected: ExpectedOutcome,
-}
-
-impl Client {
-    fn new(account: &LoadAccount, object_bytes: u64, index: usize, expected: ExpectedOutcome) -> Self {
-        Self {
-            session: account.session(),
-            bucket: account.bucket.clone(),
-            key: format!("key/{index}"),
-            object_bytes,
-            expected,
-        }
-    }
 }
 
 impl LoadWorker for Client {
     async fn run_operation(&mut self) -> OperationResult {
-        let payload = Payload::from_content(ObjectContent::new(&self.key, 1, self.object_bytes));
-        let mut request = RawRequest::new(Method::PUT, &self.bucket, &self.key).with_payload(payload);
-        if self.expected == ExpectedOutcome::RejectedByAdmission {
-            request = request.with_header(headers::DEADLINE_MS, "0");
-        }
-        let outcome = self.session.send(request).await;
-        OperationResult { bytes: self.object_bytes, error: describe_mismatch(self.expected, outcome.map(drop)) }
+        let outcome = self.client.send(&self.request).await;
+        OperationResult { bytes: 0, error: describe_mismatch(self.expected, outcome.map(drop)) }
     }
 }
 
@@ -163,17 +148,12 @@ fn describe_mismatch(expected: ExpectedOutcome, outcome: Outcome<()>) -> Option<
     match outcome {
         Outcome::Ok(()) => (expected != ExpectedOutcome::Served).then(|| "it was not refused".to_owned()),
         Outcome::Rejected(rejection) => {
-            let is_expected = match expected {
-                ExpectedOutcome::Served => false,
-                ExpectedOutcome::RejectedByAdmission => {
-                    rejection.status == 503 && !rejection.message.contains(OVER_LIMIT_MESSAGE)
-                }
-                ExpectedOutcome::RejectedByRateLimit => {
-                    rejection.status == 503 && rejection.message.contains(OVER_LIMIT_MESSAGE)
-                }
+            let actual = if rejection.message.contains(OVER_LIMIT_MESSAGE) {
+                ExpectedOutcome::RejectedByRateLimit
+            } else {
+                ExpectedOutcome::RejectedByAdmission
             };
-
-            (!is_expected).then(|| rejection.to_string())
+            (rejection.status != 503 || actual != expected).then(|| rejection.to_string())
         }
         Outcome::Unsent(reason) => Some(reason),
         Outcome::Unknown(response_error) => Some(response_error.to_string()),

@@ -8,13 +8,11 @@
 use crate::service_under_test::ServiceOptions;
 use anyhow::Context as _;
 use bulkhead_loadtest::{
-    client::{PutRequest, Session},
     clock,
     closed_loop::{LoadWorker, OperationResult, TimedResult, WRONG_BYTES_ERROR, run_worker},
     limits::COMPARE_FILL_CONNECTIONS,
-    load::LoadAccount,
+    load::{BucketClient, LoadAccount, Request, choose_weighted},
     report::{RequestLatencySummary, milliseconds, parse_size},
-    workload::ObjectContent,
 };
 use clap::Args;
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
@@ -145,8 +143,7 @@ fn key(number: u64) -> String {
 
 /// A client with its own share of the objects, so that no client reads an object that another deletes.
 struct Client {
-    session: Session,
-    bucket: String,
+    client: BucketClient,
     client_index: usize,
     object_bytes: u64,
     operation_weights: [u32; 4],
@@ -159,8 +156,7 @@ impl Client {
     fn new(options: &WarpOptions, account: &LoadAccount, client_index: usize, next_key_number: Arc<AtomicU64>) -> Self {
         let key_numbers = (0..options.objects).filter(|number| *number as usize % options.concurrent == client_index);
         Self {
-            session: account.session(),
-            bucket: account.bucket.clone(),
+            client: account.client(),
             client_index,
             object_bytes: options.obj_size,
             operation_weights: [options.get_distrib, options.stat_distrib, options.put_distrib, options.delete_distrib],
@@ -177,14 +173,10 @@ impl Client {
     }
 
     fn choose_op(&mut self) -> Op {
-        let mut remaining = self.rng.random_range(0..self.operation_weights.iter().sum::<u32>().max(1));
-        let choice = Op::ALL.into_iter().zip(self.operation_weights).find(|(_, weight)| {
-            let is_chosen = remaining < *weight;
-            remaining = remaining.saturating_sub(*weight);
-            is_chosen
-        });
+        let weighted_ops = Op::ALL.into_iter().zip(self.operation_weights.map(f64::from));
+        let op = choose_weighted(weighted_ops.filter(|(_, weight)| *weight > 0.0), self.rng.random());
+        let op = op.unwrap_or(Op::Get);
 
-        let op = choice.map_or(Op::Get, |(op, _)| op);
         // Each client keeps at least one object, so that there is something to read.
         if op == Op::Delete && self.keys.len() < 2 { Op::Put } else { op }
     }
@@ -200,23 +192,15 @@ impl LoadWorker<CompletedRequest> for Client {
             Op::Get | Op::Stat => self.keys.get(index).cloned().unwrap_or_default(),
         };
 
-        let mut first_byte_at = None;
-        let outcome = match op {
-            Op::Put => self
-                .session
-                .put(&PutRequest::with_generated_content(&self.bucket, &key, 1, self.object_bytes))
-                .await
-                .map(|_| Ok(self.object_bytes)),
-            Op::Delete => self.session.delete(&self.bucket, &key).await.map(|()| Ok(0)),
-            Op::Stat => self.session.head(&self.bucket, &key).await.map(|_| Ok(0)),
-            Op::Get => {
-                let expected = ObjectContent::new(&key, 1, self.object_bytes);
-                let read = self.session.get(&self.bucket, &key).await;
-                first_byte_at = Some(clock::now());
-                read.and_then(async |download| download.verify(expected, 0).await).await
-            }
+        let request = match op {
+            Op::Put => Request::Put { key: key.clone(), bytes: self.object_bytes },
+            Op::Get => Request::Get { key: key.clone(), bytes: self.object_bytes },
+            Op::Stat => Request::Head { key: key.clone() },
+            Op::Delete => Request::Delete { key: key.clone() },
         };
 
+        let mut first_byte_at = None;
+        let outcome = self.client.send_observing(&request, || first_byte_at = Some(clock::now())).await;
         let outcome = OperationResult::from(outcome);
         if op == Op::Put && outcome.error.is_none() {
             self.keys.push(key.clone());

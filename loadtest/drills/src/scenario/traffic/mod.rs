@@ -12,10 +12,10 @@ pub use verify::TrafficTotals;
 
 use crate::{
     limits::{PAUSE_BETWEEN_OPERATIONS, SCENARIO_REQUEST_TIMEOUT},
-    oracle::{ReadResult, WriteId, WriteLedger, WriteOutcome},
+    oracle::{ReadResult, WriteId, WriteLedger},
 };
 use bulkhead_loadtest::{
-    client::{ListQuery, Outcome, PayloadSigning, PutRequest, Rejection, ResponseError, Session, WriteCondition},
+    client::{ListQuery, Outcome, PayloadSigning, PutRequest, ResponseError, Session},
     clock,
     closed_loop::{BackgroundWorkers, LoadWorker},
     limits::{AVAILABILITY_TIMEOUT, REPORTED_VIOLATIONS_MAX, UNKNOWN_WRITES_PER_KEY_MAX},
@@ -198,16 +198,18 @@ fn choose_length(random: u64, profile: TrafficProfile) -> u64 {
     }
 }
 
-/// Reads `key` and returns its state and length. Returns `None` if the read failed, and `Err` for a response that a
-/// correct store cannot give.
+/// Reads `key`, checks it against `ledger`, and returns its state and length. Returns `None` if the read failed, and
+/// `Err` for a response that a correct store cannot give.
 async fn read_key(
     session: &mut Session,
     shared: &SharedState,
+    ledger: &WriteLedger,
     key: &str,
     errors: &ErrorCounts,
 ) -> Result<Option<(ReadResult, u64)>, String> {
+    let in_flight_read = ledger.begin_read(key);
     let read = session.get(&shared.account.bucket, key).await;
-    let result = read
+    let outcome = read
         .and_then(async |download| match download.content_version.map(WriteId) {
             None => Outcome::Unknown(ResponseError::Malformed("the object has no version".into())),
             Some(version) => {
@@ -217,24 +219,29 @@ async fn read_key(
         })
         .await;
 
-    errors.record(&result);
-    match result {
-        Outcome::Ok((version, Ok(bytes))) => Ok(Some((ReadResult::Version(version), bytes))),
-        Outcome::Ok((version, Err(mismatch))) => Err(format!("{key} version {}: {mismatch}", version.0)),
-        Outcome::Rejected(rejection) if rejection.code == "NoSuchKey" => Ok(Some((ReadResult::Absent, 0))),
-        Outcome::Unknown(ResponseError::Malformed(reason)) => Err(format!("{key}: {reason}")),
-        Outcome::Rejected(rejection) => {
-            check_transient(&rejection).map(|()| None).map_err(|reason| format!("{key}: {reason}"))
-        }
-        Outcome::Unsent(_) | Outcome::Unknown(ResponseError::TimedOut | ResponseError::Disconnected(_)) => Ok(None),
-    }
+    let (observed, bytes) = match outcome {
+        Outcome::Rejected(rejection) if rejection.code == "NoSuchKey" => (ReadResult::Absent, 0),
+        outcome => match check_outcome(key, outcome, errors)? {
+            Some((version, Ok(bytes))) => (ReadResult::Version(version), bytes),
+            Some((version, Err(mismatch))) => return Err(format!("{key} version {}: {mismatch}", version.0)),
+            None => return Ok(None),
+        },
+    };
+
+    ledger.end_read(key, &in_flight_read, observed)?;
+    Ok(Some((observed, bytes)))
 }
 
-/// Accepts the rejection of a valid request only if the server was temporarily unable to serve it.
-fn check_transient(rejection: &Rejection) -> Result<(), String> {
-    match rejection.status {
-        500.. | 408 | 429 => Ok(()),
-        _ => Err(format!("a valid request was refused with {rejection}")),
+/// Returns the value of a success, and counts a failure in `errors`. A valid request may fail only if the server was
+/// temporarily unable to serve it, which gives `None`.
+fn check_outcome<T>(key: &str, outcome: Outcome<T>, errors: &ErrorCounts) -> Result<Option<T>, String> {
+    errors.record(&outcome);
+    match outcome {
+        Outcome::Ok(value) => Ok(Some(value)),
+        Outcome::Rejected(rejection) if matches!(rejection.status, 500..|408| 429) => Ok(None),
+        Outcome::Rejected(rejection) => Err(format!("{key}: a valid request was refused with {rejection}")),
+        Outcome::Unknown(ResponseError::Malformed(reason)) => Err(format!("{key}: {reason}")),
+        Outcome::Unsent(_) | Outcome::Unknown(ResponseError::TimedOut | ResponseError::Disconnected(_)) => Ok(None),
     }
 }
 
@@ -291,73 +298,42 @@ impl Client {
     async fn put(&mut self, key: &str) -> Result<bool, String> {
         let version = self.ledger().begin_put(key);
         let content = content_of_version(key, version, self.shared.profile);
-        let put = PutRequest {
-            bucket: &self.shared.account.bucket,
-            key,
-            content_version: version.0,
-            content,
-            condition: WriteCondition::Unconditional,
-        };
+        let put = PutRequest::with_generated_content(&self.shared.account.bucket, key, version.0, content.len());
         let started_at = clock::now();
         let outcome = self.session.put(&put).await;
         if let Outcome::Ok(_) = &outcome {
             self.shared.latencies.record_success(LatencyCategory::for_put(content.len()), clock::now() - started_at);
         }
 
-        let (outcome, operation_result) = self.record_and_classify_write(outcome, key);
-        self.ledger().end_put(key, outcome);
-        operation_result
+        self.ledger().end_put(key, outcome.write_outcome());
+        self.check_write(key, outcome)
     }
 
     async fn delete(&mut self, key: &str) -> Result<bool, String> {
         self.ledger().begin_delete(key);
         let outcome = self.session.delete(&self.shared.account.bucket, key).await;
-        let (outcome, operation_result) = self.record_and_classify_write(outcome, key);
-        self.ledger().end_delete(key, outcome);
-        operation_result
+        self.ledger().end_delete(key, outcome.write_outcome());
+        self.check_write(key, outcome)
     }
 
-    fn record_and_classify_write<T>(
-        &self,
-        request_outcome: Outcome<T>,
-        key: &str,
-    ) -> (WriteOutcome, Result<bool, String>) {
-        self.shared.errors.record(&request_outcome);
-        match request_outcome {
-            Outcome::Ok(_) => {
-                self.shared.write_acks.record(clock::now());
-                (WriteOutcome::Acknowledged, Ok(true))
-            }
-            Outcome::Rejected(rejection) => {
-                let outcome = if rejection.had_no_effect() { WriteOutcome::Rejected } else { WriteOutcome::Unknown };
-                (outcome, check_transient(&rejection).map(|()| false).map_err(|reason| format!("{key}: {reason}")))
-            }
-            Outcome::Unsent(_) => (WriteOutcome::Rejected, Ok(false)),
-            Outcome::Unknown(ResponseError::Malformed(reason)) => {
-                (WriteOutcome::Unknown, Err(format!("{key}: {reason}")))
-            }
-            Outcome::Unknown(ResponseError::TimedOut | ResponseError::Disconnected(_)) => {
-                (WriteOutcome::Unknown, Ok(false))
-            }
+    fn check_write<T>(&self, key: &str, outcome: Outcome<T>) -> Result<bool, String> {
+        let is_acknowledged = check_outcome(key, outcome, &self.shared.errors)?.is_some();
+        if is_acknowledged {
+            self.shared.write_acks.record(clock::now());
         }
+        Ok(is_acknowledged)
     }
 
     async fn get(&mut self) -> Result<bool, String> {
         let owner_client = self.rng.random_range(0..self.shared.ledgers.len());
         let key = format!("{}{:03}", key_prefix(owner_client), self.rng.next_u64() % KEYS_PER_CLIENT);
-        let in_flight_read = self.shared.ledgers[owner_client].begin_read(&key);
+        let shared = &*self.shared;
         let started_at = clock::now();
-        let Some((observed, bytes)) = read_key(&mut self.session, &self.shared, &key, &self.shared.errors).await?
-        else {
-            return Ok(false);
-        };
-
-        if let ReadResult::Version(_) = observed {
-            self.shared.latencies.record_success(LatencyCategory::for_get(bytes), clock::now() - started_at);
+        let read = read_key(&mut self.session, shared, &shared.ledgers[owner_client], &key, &shared.errors).await?;
+        if let Some((ReadResult::Version(_), bytes)) = read {
+            shared.latencies.record_success(LatencyCategory::for_get(bytes), clock::now() - started_at);
         }
-
-        self.shared.ledgers[owner_client].end_read(&key, &in_flight_read, observed)?;
-        Ok(true)
+        Ok(read.is_some())
     }
 
     async fn list(&mut self) -> Result<bool, String> {
@@ -368,18 +344,9 @@ impl Client {
         let prefix = key_prefix(owner_client);
         let query = ListQuery { bucket: &self.shared.account.bucket, prefix: &prefix, ..Default::default() };
         let outcome = self.session.list_page(&query, None).await;
-        self.shared.errors.record(&outcome);
+        let Some(page) = check_outcome(&prefix, outcome, &self.shared.errors)? else { return Ok(false) };
 
-        match outcome {
-            Outcome::Ok(page) => {
-                let keys: BTreeSet<String> = page.objects.into_iter().map(|object| object.key).collect();
-                self.shared.ledgers[owner_client].end_list(&in_flight_listing, &keys).map(|()| true)
-            }
-            Outcome::Rejected(rejection) => check_transient(&rejection).map(|()| false),
-            Outcome::Unknown(ResponseError::Malformed(reason)) => Err(reason),
-            Outcome::Unsent(_) | Outcome::Unknown(ResponseError::TimedOut | ResponseError::Disconnected(_)) => {
-                Ok(false)
-            }
-        }
+        let keys: BTreeSet<String> = page.objects.into_iter().map(|object| object.key).collect();
+        self.shared.ledgers[owner_client].end_list(&in_flight_listing, &keys).map(|()| true)
     }
 }

@@ -92,12 +92,9 @@ async fn verify_client(shared: &SharedState, client_number: usize) -> anyhow::Re
     for key in ledger.keys() {
         let deadline = clock::now() + AVAILABILITY_TIMEOUT;
         let (observed, bytes) = loop {
-            let in_flight_read = ledger.begin_read(&key);
-            match read_key(&mut session, shared, &key, &ErrorCounts::default()).await.map_err(anyhow::Error::msg)? {
-                Some((observed, bytes)) => {
-                    ledger.end_read(&key, &in_flight_read, observed).map_err(anyhow::Error::msg)?;
-                    break (observed, bytes);
-                }
+            let read = read_key(&mut session, shared, ledger, &key, &ErrorCounts::default()).await;
+            match read.map_err(anyhow::Error::msg)? {
+                Some(read) => break read,
                 None => anyhow::ensure!(clock::now() < deadline, "{key} cannot be read"),
             }
 
