@@ -134,8 +134,13 @@ fn certification_cell_never_opens_and_build_stays_proven_after_rollback() {
     fixture.apply(Command::RemoveCellRecord { cell: id() }).expect("it is removed");
 
     for blueprint_hash in ["h1".into(), "h2".into()] {
-        let proof_from_bake =
-            BuildProof { build: "2".into(), blueprint_hash, cell: id(), proven_at: issued, certificate_digest: None };
+        let proof_from_bake = BuildProof {
+            build: "2".into(),
+            blueprint_hash,
+            cell: id(),
+            proven_at: Timestamp(1),
+            certificate_digest: None,
+        };
         fixture
             .apply_rollout_command(RolloutCommand::RecordBuildProof(proof_from_bake))
             .expect("a proof is never rejected");

@@ -8,7 +8,7 @@ use crate::testing::{
 use bulkhead_model::{AccountId, CellId, ClaimId, Epoch};
 use bulkhead_transfer::{
     AccountPresence, CellClient, Move, MoveDirectory, MoveEvent, MoveStep, Mover, ProgressStream, TransferWorkers,
-    call::{self, AccountDigests, AccountStatus, Call, Digest, TransferFailure},
+    call::{AccountDigests, AccountStatus, Call, Digest, TransferFailure},
     copier::{CopyAccountJob, CopyProgress, CopyStage},
     limits::CUTOVER_ATTEMPTS_MAX,
     response,
