@@ -121,7 +121,7 @@ pub fn routes(cell: SharedFakeCell) -> Router {
         .route("/admin/v1/accounts/{account}/users", get(users).post(change_users))
         .route("/admin/v1/accounts/{account}/access", post(explain_access))
         .route("/admin/v1/accounts/{account}/restrictions", restrictions)
-        .route("/admin/v1/accounts/{account}/custom-keys", get(empty_list))
+        .route("/admin/v1/accounts/{account}/custom-keys", get(empty_list).post(async || StatusCode::NOT_FOUND))
         .route("/admin/v1/status", axum::routing::get(status))
         .route("/admin/v1/load", axum::routing::get(node_load))
         .route("/admin/v1/lifecycle", axum::routing::get(lifecycle))

@@ -1,7 +1,7 @@
 //! The certification test that measures reads of erasure-coded data while an AZ is down.
 //!
-//! The test runs as part of the last phase. It runs last because the disk loss test must come first: once shards exist, a node without a spare
-//! disk cannot recover from a lost disk.
+//! The test runs as part of the last phase. It runs last because the disk loss test must come first: once
+//! shards exist, a node without a spare disk cannot recover from a lost disk.
 //!
 //! The test does not wait for a blob's replicas to be freed after coding, which takes hours. Nodes read from shards as
 //! soon as a blob is coded, and the number of reconstructed chunks confirms that they did.

@@ -5,7 +5,8 @@
 //! - An acknowledged chunk that was not freed is intact.
 //! - A chunk that was not acknowledged is intact or missing.
 //! - A freed chunk is missing, at least until a restart.
-//! - A reopened store keeps the chunks that it found.
+//! - A reopened store keeps the chunks that it found. A freed one may vanish again after a directory error, because a
+//!   rename that failed to take its extent out of the trash can be undone by a crash.
 
 use super::{
     compaction::{FakeReferenceChecker, UNLIMITED_BUDGET},
@@ -104,6 +105,7 @@ struct Model {
     /// Whether a bit was flipped. If that damaged the copy that compaction made of a chunk, the original may have to be
     /// restored from the trash (the extents that compaction has emptied).
     has_flipped_bit: bool,
+    may_have_directory_errors: bool,
 }
 
 impl Model {
@@ -200,12 +202,14 @@ impl Model {
     }
 
     async fn check(&mut self, store: &LocalStore) -> Result<(), TestCaseError> {
-        for (number, ExpectedChunk { len, state, .. }) in &mut self.chunks {
+        for (number, ExpectedChunk { len, state, is_referenced }) in &mut self.chunks {
             match (read_chunk(store, *number, *len).await, *state) {
                 (Ok(_), ChunkState::Freed) => return Err(TestCaseError::fail(format!("chunk {number} was freed"))),
                 (Ok(actual), ChunkState::Durable | ChunkState::Unknown) => {
                     prop_assert_eq!(actual, chunk_data(*number, *len), "chunk {} has the wrong bytes", number);
-                    *state = ChunkState::Durable;
+                    if *is_referenced || !self.may_have_directory_errors {
+                        *state = ChunkState::Durable;
+                    }
                 }
                 (Err(ReplicaReadError::Missing), ChunkState::Unknown | ChunkState::Freed) => {}
                 (Err(ReplicaReadError::Damaged(_)), ChunkState::Unknown) => {}
@@ -270,6 +274,7 @@ async fn run(seed: u64, capacity_extents: u64, steps: Vec<Step>) -> Result<(), T
             Step::FlipBit { selector, bit } => model.flip_bit(&store, &disk, selector, bit),
             Step::ScheduleFault(fault) => {
                 model.may_have_read_errors |= matches!(fault, DiskFault::ReadError(_) | DiskFault::PowerLoss(_));
+                model.may_have_directory_errors |= matches!(fault, DiskFault::DirectoryError(_));
                 disk.schedule_fault(fault);
                 continue;
             }

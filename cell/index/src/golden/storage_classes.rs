@@ -27,7 +27,7 @@ fn storage_classes_match_golden_bytes() {
     let attributes = VersionAttributes::default;
     lines.add("Object", &Object { headers: headers(), ..object() });
 
-    lines.add("Upload", &Upload { initiated_at: time, attributes: attributes(), ..upload() });
+    lines.add("Upload", &Upload { initiated_at: time, headers: headers(), ..upload() });
 
     lines.add("BucketAccess", &BucketAccess { is_acceleration_suspended: true, ..BucketAccess::default() });
     for class in StorageClass::ALL.into_iter().skip(1) {

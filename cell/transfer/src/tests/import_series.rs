@@ -7,7 +7,7 @@ use bulkhead_cell_index::{command::Command, undo::UndoCommand};
 use bulkhead_model::{Epoch, Timestamp};
 use bulkhead_transfer::{
     PresenceCommand,
-    call::{AccountStatus, Call},
+    call::{AccountStatus, Call, ImportReceipt},
     import_session::ImportSession,
     undo::{ExportedUndoPage, UndoCall, UndoStatus},
 };
@@ -23,7 +23,9 @@ async fn new_import_series_discards_page_in_transit() {
     );
 
     let series_status: AccountStatus = target.call_ok(Call::BeginImportSession { start_epoch: Epoch(1) }).await;
-    assert_eq!(target.complete_import(&source, receipt).await, 3);
+    let ImportReceipt::NeedsChunks { import_id, blobs } = receipt else { panic!("the page has a large object") };
+    assert_eq!(target.write_chunks(&source, import_id, &blobs).await, 3);
+    assert!(target.call::<AccountStatus>(Call::CommitImport { import_id }).await.is_err());
     assert_eq!(target.status().await.objects, 0);
 
     target.complete_move_from(&source).await;

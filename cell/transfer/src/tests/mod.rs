@@ -165,11 +165,16 @@ impl TestCell {
     /// chunks.
     async fn complete_import(&self, source: &Self, receipt: ImportReceipt) -> usize {
         let ImportReceipt::NeedsChunks { import_id, blobs } = receipt else { return 0 };
-        let chunks = source.read_chunks(&blobs).await.expect("the source reads its chunks");
+        let chunk_count = self.write_chunks(source, import_id, &blobs).await;
+        self.call_ok::<AccountStatus>(Call::CommitImport { import_id }).await;
+        chunk_count
+    }
+
+    async fn write_chunks(&self, source: &Self, import_id: u64, blobs: &[Blob]) -> usize {
+        let chunks = source.read_chunks(blobs).await.expect("the source reads its chunks");
         for (blob, index, chunk) in chunks.clone() {
             self.call_ok::<()>(Call::WriteChunk { import_id, blob_index: blob, index, chunk }).await;
         }
-        self.call_ok::<AccountStatus>(Call::CommitImport { import_id }).await;
         chunks.len()
     }
 

@@ -348,7 +348,7 @@ async fn cell_with_accounts_missing_from_directory_is_not_removed() {
     let fixture = ControlPlaneFixture::start().await;
     let text = r#"{
         "account": "100000000001", "display_name": "n", "email": "n@e", "epoch": 1, "keys": [], "limits": {}, "limits_version": 0,
-        "quota": {}, "suspended": false, "disabled_keys": [], "settings_version": 0
+        "quota": {}, "reserved": {}, "suspended": false, "disabled_keys": [], "settings_version": 0
     }"#;
 
     let account: StoredAccount = serde_json::from_str(text).expect("an account");

@@ -19,7 +19,10 @@ use bulkhead_model::{Epoch, Timestamp, tagged::Tagged};
 fn reason_encoding_matches_release() {
     let mut lines = GoldenLines::default();
     let reason = |kind| Some(Reason::new(kind, "t"));
-    let (account, cell, copy_epoch, to) = (sample_account_id(), sample_cell_id(), Epoch(5), StandbyPhase::Deposed);
+    let account = sample_account_id();
+    let cell = sample_cell_id();
+    let copy_epoch = Epoch(5);
+    let to = StandbyPhase::Deposed;
 
     let copy = CopyRecord::for_standby(copy_epoch, to, None);
     lines.add("CopyRecord", &CopyRecord { last_error: reason(ReasonKind::Other), ..copy });
@@ -34,15 +37,18 @@ fn reason_encoding_matches_release() {
     };
     lines.add("OperationRecord", &operation);
 
-    let (state, last_error) = (CopyState::Stale, reason(ReasonKind::DecisionNeeded));
+    let state = CopyState::Stale;
+    let last_error = reason(ReasonKind::DecisionNeeded);
     let command = MoveCommand::RecordCopyState { account, cell: cell.clone(), copy_epoch, state, last_error };
     lines.add_command("RecordCopyState", command);
 
-    let (expected, last_error) = ((copy_epoch, to), reason(ReasonKind::UncopyableWrites));
+    let expected = (copy_epoch, to);
+    let last_error = reason(ReasonKind::UncopyableWrites);
     let command = StandbyCommand::RecordStandbyState { account, cell, expected, to, sync_point: None, last_error };
     lines.add_command("RecordStandbyState", command);
 
-    let (step, state) = (reason(ReasonKind::Blocked), OperationState::Running);
+    let step = reason(ReasonKind::Blocked);
+    let state = OperationState::Running;
     lines.add_command("RecordOperationProgress", Command::RecordOperationProgress { operation: 7, step, state });
     lines.assert_matches(include_str!("v14_reasons.txt"));
 }
