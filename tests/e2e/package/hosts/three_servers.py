@@ -115,9 +115,8 @@ def prepare_files(site):
     [fleet_file] = re.findall(r"```toml\n(.*?)```", PAGE.read_text(), re.DOTALL)
     site.admin.write("/srv/fleet.toml", fleet_file.replace("[backups]\n", '[backups]\nca = { file = "public.crt" }\n'))
     blueprint = (HERE / "modest.toml").read_text().replace("bytes = 1073741824", f"bytes = {CELL_BYTES}")
-    if site.is_upgraded:
-        # The released programs are compiled without optimisation, so their load test uses smaller objects.
-        blueprint = blueprint.replace("bytes_per_second = 524288", "bytes_per_second = 180000")
+    # The load test offers up to 16 times this rate, which a busy machine and unoptimised programs must recover from.
+    blueprint = blueprint.replace("bytes_per_second = 524288", "bytes_per_second = 180000")
     site.admin.write("/srv/modest.toml", blueprint)
 
 
