@@ -82,6 +82,7 @@ def open_hosts(hosts, description):
     hosts["a"].stop()
     compare(hosts.on("c"), description)
     hosts.start()
+    hosts.run("rollout", "start", "--no-new-cell", "--bake-seconds", 0, "--requests", 10, "--finish")
     assert_accepts_changes(hosts, description)
     hosts.stop()
 
