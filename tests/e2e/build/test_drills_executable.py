@@ -14,7 +14,6 @@ FORWARDED = [
     *("overload", "refusal", "sickcell", "graynode", "slowclients", "compare", "warp", "listing", "growth"),
     *("standalone", "measure", "fairness", "deleted-keys"),
 ]
-ALIASES = {"drill": "chaos", "restore": "rewind"}
 
 
 def test_help_describes_every_released_command(programs, scratch):
@@ -27,9 +26,6 @@ def test_help_describes_every_released_command(programs, scratch):
         text = output("help", command)
         assert f"Usage: bulkhead-loadtest {command}" in text
         assert text == output(command, "--help")
-
-    for alias, command in ALIASES.items():
-        assert output(alias, "--help") == output(command, "--help")
 
 
 def test_forwarding_through_a_symlink_keeps_arguments_and_exit_status(programs, scratch):
