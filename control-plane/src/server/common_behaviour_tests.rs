@@ -41,8 +41,7 @@ async fn roles_limit_access_and_revoked_token_has_none() {
     ];
 
     for (token, method, path, expected) in cases {
-        let body =
-            Some(account_request("ada", Value::Null)).filter(|_| path == "/v1/accounts" && method == Method::POST);
+        let body = (path == "/v1/accounts" && method == Method::POST).then(|| account_request("ada", Value::Null));
         let (status, response) = fixture.call_api_as(Some(token.as_str()), method.clone(), path, body).await;
         assert_eq!(status, expected, "{method} {path}: {response}");
         if status == StatusCode::FORBIDDEN {

@@ -49,7 +49,6 @@ fn rejection_reason(account: AccountId, account_locks: &AccountLocks) -> Option<
 }
 
 #[cfg(test)]
-#[expect(clippy::disallowed_methods, reason = "the `json!` macro calls `unwrap`")]
 mod tests {
     use super::*;
     use crate::testing::ControlPlaneFixture;
