@@ -49,7 +49,7 @@ def writing(account, bodies):
         yield
 
 
-def test_cold_start_replaces_the_build_that_a_rollout_recorded(request, programs, monkeypatch):
+def test_cold_start_replaces_the_build_that_a_rollout_recorded(network, request, programs, monkeypatch):
     fleet = StoredFleet(programs, "0bfcaf21", monkeypatch)
     request.addfinalizer(fleet.down)
 
@@ -104,7 +104,7 @@ def test_rollout_from_the_last_release_and_its_rollback_lose_nothing(request, re
 
 
 @pytest.mark.release
-def test_rollout_from_an_unfinished_upgrade_is_refused(request, released_programs, programs, scratch, monkeypatch):
+def test_rollout_from_an_unfinished_upgrade_is_refused(released_programs, network, request, programs, scratch, monkeypatch):
     # On trial, the release keeps the formats of the older build that stored the fleet.
     on_trial = scratch / "on-trial-build"
     on_trial.mkdir()
