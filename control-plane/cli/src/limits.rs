@@ -60,7 +60,7 @@ pub const MEASURED_RATES_MIN: [u64; 4] = [5, 5, 1, 512 << 10];
 pub const MEASURED_OBJECTIVE_MS: u64 = 5_000;
 pub const MEASURED_FAILOVER_GAP_MS: u64 = 10_000;
 pub const MEASURED_OVERLOAD_PHASE_MS: u64 = 5_000;
-/// With a loose objective, the load test overloads the cell by far more, and the backlog takes longer to drain.
+/// A slow machine takes longer to drain the backlog of an overload.
 pub const MEASURED_RECOVERY_PHASE_MS: u64 = 20_000;
 /// The smallest device that `disk prepare` accepts. A node keeps this much free on each disk.
 pub const PREPARED_DISK_BYTES_MIN: u64 = 1 << 30;

@@ -92,7 +92,7 @@ pub async fn ramp(run: &mut CertificationRun<'_>, trace: &mut PhaseTrace) -> any
         offered_rate *= step_factor;
     }
 
-    run.max_sustained_rate = run.max_sustained_rate.max(max_sustained_rate);
+    run.max_sustained_rate = run.max_sustained_rate.max(highest_rate_without_backlog(&trace.ramp_steps, duration));
     let declared_rate = run.declared_rate() as u64;
     trace.add_stat_and_criterion(
         "knee_per_second",
@@ -101,6 +101,13 @@ pub async fn ramp(run: &mut CertificationRun<'_>, trace: &mut PhaseTrace) -> any
     );
     trace.criteria.push(criteria::no_wrong_responses_criterion(Phase::Ramp, wrong_responses));
     Ok(())
+}
+
+/// Returns the highest rate whose requests took less time than their step. A step that is shorter than the latency
+/// objective passes even while a backlog grows, and a longer overload at that rate would end in timeouts.
+fn highest_rate_without_backlog(steps: &[RampStep], step_duration: Duration) -> f64 {
+    let sustained = steps.iter().filter(|step| step.kept_up && step.p99_ms <= step_duration.as_millis() as f64);
+    sustained.map(|step| step.offered_per_second).fold(0.0, f64::max)
 }
 
 /// Runs at the load that the blueprint declares, and checks the latency objectives.
@@ -247,4 +254,22 @@ pub async fn background_jobs(run: &mut CertificationRun<'_>, trace: &mut PhaseTr
     require_no_wrong_responses(trace, &report);
     run.phase_engines.push(churn_engine);
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn overload_is_not_based_on_a_step_that_left_a_backlog() {
+        let steps = [(11.0, 50.0), (22.0, 320.0), (44.0, 900.0), (88.0, 4_000.0)].map(|(rate, p99_ms)| RampStep {
+            offered_per_second: rate,
+            succeeded_per_second: rate,
+            p99_ms,
+            kept_up: true,
+        });
+
+        assert_eq!(highest_rate_without_backlog(&steps, Duration::from_millis(320)), 22.0);
+        assert_eq!(highest_rate_without_backlog(&steps, Duration::from_secs(5)), 88.0);
+    }
 }

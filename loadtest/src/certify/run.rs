@@ -35,7 +35,7 @@ pub struct CertificationRun<'a> {
     pub phase_traces: Vec<PhaseTrace>,
     /// Generates the main load, which simulates tenants. At scale 1 it equals the load that the blueprint declares.
     pub main: LoadEngine,
-    /// The highest rate that met the objectives, in requests per second. It is at least the declared rate.
+    /// The highest rate that met the objectives without a backlog, in requests per second; at least the declared rate.
     pub max_sustained_rate: f64,
     /// The time limit for filling the cell with real objects. Zero skips the fill.
     pub fill_time_limit: Duration,
