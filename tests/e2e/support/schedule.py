@@ -3,6 +3,7 @@
 Within each group, the longest tests start first. The shared fleet starts late because even an idle fleet uses CPU time.
 """
 
+import contextlib
 import csv
 import fcntl
 from pathlib import Path
@@ -22,7 +23,7 @@ def has_marker(test, name):
 
 
 def spread_load(tests, seconds):
-    """Distributes the tests marked `load` evenly among the others. Several at once would starve Raft's heartbeats."""
+    """Distributes the tests marked `load` evenly among the others, because they run one at a time."""
     progress = {}
     for is_load in (True, False):
         kind = [test for test in tests if has_marker(test, "load") == is_load]
@@ -64,5 +65,7 @@ def turn(request):
     is_alone = has_marker(request.node, "alone")
     if is_alone:
         wait_for_simulations()
-    with lock("machine", shared=not is_alone):
+    # Several tests marked `load` at once would starve Raft's heartbeats.
+    load_turn = lock("load") if has_marker(request.node, "load") else contextlib.nullcontext()
+    with load_turn, lock("machine", shared=not is_alone):
         yield
