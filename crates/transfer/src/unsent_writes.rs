@@ -25,6 +25,7 @@ pub struct ExpelledIndexSummary {
     pub accounts: Vec<AccountId>,
     /// The accounts of which the cell held a copy, such as a standby.
     pub copies: Vec<AccountId>,
+    #[serde(rename = "last_change")]
     pub last_changed_at: Timestamp,
 }
 
@@ -243,6 +244,13 @@ async fn copy_candidate(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn expelled_index_summary_keeps_its_released_json() {
+        let json = serde_json::json!({ "accounts": [], "copies": [], "last_change": 5 });
+        let summary: ExpelledIndexSummary = serde_json::from_value(json.clone()).unwrap();
+        assert_eq!(serde_json::to_value(summary).unwrap(), json);
+    }
 
     #[test]
     fn writes_are_uncopyable_only_if_every_failure_is_permanent() {
