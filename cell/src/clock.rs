@@ -5,8 +5,19 @@
 
 use bulkhead_cell_limits::CLOCK_SKEW_MAX;
 use bulkhead_model::Timestamp;
-use bulkhead_raft_store::Replica;
+use bulkhead_raft_store::{PeerClockReading, Replica};
 use bulkhead_service::Env;
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// Estimates what a peer's clock shows `now`. The clock has advanced since it was read, by at most the time since the
+/// request. Of the possible times, this returns the one closest to `local_time`, so that a slow round of status reports
+/// does not set back the time of a cell whose clocks agree.
+fn current_peer_time(reading: &PeerClockReading, local_time: Timestamp, now: Instant) -> Timestamp {
+    // The extra millisecond makes up for rounding down the reading.
+    let age_max = now.saturating_duration_since(reading.requested_at) + Duration::from_millis(1);
+    local_time.clamp(reading.time, reading.time.plus(age_max))
+}
 
 /// Returns the cell's time. With three or more clocks, that is their median. With fewer, it is `local_time`, unless
 /// that differs too much from the peer's clock or from `previous_time`; in that case it is `previous_time`.
@@ -51,7 +62,9 @@ pub async fn run(replica: Replica, env: Env) {
     // The nodes exchange their clock readings in their status reports.
     while let Some(Ok(())) = stop_token.run_until_cancelled(peer_clocks.changed()).await {
         let local_time = env.clock.machine_time();
-        let peer_times = peer_clocks.borrow_and_update().clone();
+        let now = env.clock.now();
+        let peer_times: Vec<Timestamp> =
+            peer_clocks.borrow_and_update().iter().map(|reading| current_peer_time(reading, local_time, now)).collect();
         if last_agreed_time.is_none() && !can_trust_clocks(local_time, &peer_times, replica.status().voters.len()) {
             if !peer_times.is_empty() {
                 tracing::warn!(
@@ -136,6 +149,21 @@ mod tests {
                 assert_eq!(agreed_time(previous_time, local_time, &peer_times), expected, "{case}, by {jump_ms}");
             }
         }
+    }
+
+    #[test]
+    fn slow_status_reports_do_not_set_back_cell_time() {
+        // Two peers responded at once, and the round then waited 500 ms for a hung node.
+        let requested_at = Env::system().clock.now();
+        let now = requested_at + Duration::from_millis(500);
+        let readings = [1, 2].map(|offset_ms| PeerClockReading { time: now_plus_ms(offset_ms), requested_at });
+        let cell_time = |local_time| {
+            agreed_time(None, local_time, &readings.map(|reading| current_peer_time(&reading, local_time, now)))
+        };
+
+        assert_eq!(cell_time(now_plus_ms(500)), now_plus_ms(500));
+        assert_eq!(cell_time(Timestamp(NOW_MS + HOUR_MS)), now_plus_ms(503), "our clock is an hour ahead");
+        assert_eq!(cell_time(Timestamp(NOW_MS - HOUR_MS)), now_plus_ms(1), "our clock is an hour behind");
     }
 
     #[test]

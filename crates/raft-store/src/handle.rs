@@ -17,10 +17,10 @@ use crate::{
     read_leases::ReadScope,
     resources::ResourceLimits,
     slots::Slot,
-    status_reports::{PeerStatusExchange, StatusReporter},
+    status_reports::{PeerClockReading, PeerStatusExchange, StatusReporter},
     store::View,
 };
-use bulkhead_model::{Az, NodeId, Timestamp, api::cell::Member};
+use bulkhead_model::{Az, NodeId, api::cell::Member};
 use bulkhead_service::{Env, auth::Token, client::Client, tls::TransportSecurity};
 use bytes::Bytes;
 use futures::{FutureExt as _, future::BoxFuture};
@@ -484,7 +484,7 @@ impl Replica {
 
     /// Subscribes to the wall-clock times that the other AZs returned in the last round of status reports. The value
     /// changes with each round.
-    pub fn watch_peer_clocks(&self) -> watch::Receiver<Vec<Timestamp>> {
+    pub fn watch_peer_clocks(&self) -> watch::Receiver<Vec<PeerClockReading>> {
         self.inner.server.status_reports.peer_clock_times.subscribe()
     }
 

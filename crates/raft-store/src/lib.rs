@@ -59,6 +59,6 @@ pub use memory::{MemoryDisk, MemoryStore};
 pub use read_leases::ReadScope;
 pub use resources::ResourceLimits;
 pub use slots::Slot;
-pub use status_reports::PeerStatusExchange;
+pub use status_reports::{PeerClockReading, PeerStatusExchange};
 pub use store::SharedState;
 pub use store::View;

@@ -52,12 +52,19 @@ pub(crate) struct ReportResponse {
     payloads: ExchangePayloads,
 }
 
+/// A reading of another member's wall clock, taken at an unknown moment after `requested_at`.
+#[derive(Debug, Clone, Copy)]
+pub struct PeerClockReading {
+    pub time: Timestamp,
+    pub requested_at: Instant,
+}
+
 /// The registered exchanges, and the latest values received from the other members.
 #[derive(Default)]
 pub(crate) struct StatusReports {
     exchanges: RwLock<Vec<Arc<dyn PeerStatusExchange>>>,
     /// The wall-clock times that the other AZs reported in the last round.
-    pub peer_clock_times: watch::Sender<Vec<Timestamp>>,
+    pub peer_clock_times: watch::Sender<Vec<PeerClockReading>>,
     /// The newest format that each of the other members can read; `None` if it did not respond.
     pub peer_newest_formats: watch::Sender<Vec<(u64, Option<u8>)>>,
 }
@@ -170,7 +177,9 @@ impl StatusReporter {
             || responses.iter().map(|(id, response)| (*id, response.as_ref().map(|response| response.identity)));
         let clock_times = identities().filter_map(|(id, identity)| Some((id, identity?.wall_clock_time)));
         let members = stored_membership.membership().nodes().map(|(id, peer)| (*id, peer)).collect();
-        self.status_reports.peer_clock_times.send_replace(one_time_per_other_az(self.node_id, &members, clock_times));
+        let az_times = one_time_per_other_az(self.node_id, &members, clock_times);
+        let readings = az_times.into_iter().map(|time| PeerClockReading { time, requested_at });
+        self.status_reports.peer_clock_times.send_replace(readings.collect());
         self.status_reports.peer_newest_formats.send_replace(
             identities().map(|(id, identity)| (id, identity.map(|identity| identity.newest_format))).collect(),
         );

@@ -15,6 +15,9 @@ use time::format_description::well_known::Rfc3339;
 
 const CLIENTS: usize = 64;
 const CHANGED_PERCENT: u32 = 30;
+/// A rewind may keep a change that was made this soon after its time, as docs/operators/rewind.md states. The time and
+/// the cell's timestamps are rounded to milliseconds.
+const REWIND_TIME_TOLERANCE: Duration = Duration::from_millis(3);
 /// One in this many objects is stored in the chunk store. The others are stored in the index.
 const OBJECTS_PER_LARGE_OBJECT: usize = 100;
 const SMALL_AND_LARGE_BYTES: [u64; 2] = [100, 20_000];
@@ -51,6 +54,7 @@ async fn run_scenario(fixture: &mut Fixture, object_count: usize) -> anyhow::Res
     let mut original_objects = ObjectSet { client_count: CLIENTS, ..ObjectSet::new(&fixture.account) };
     println!("written: {}", original_objects.write("object", &lengths).await?);
     let rewind_time = clock::wall_time().format(&Rfc3339)?;
+    tokio::time::sleep(REWIND_TIME_TOLERANCE).await;
 
     let changed_keys = original_objects.random_subset(CHANGED_PERCENT, &mut fixture.rng);
     let (overwritten, deleted) = changed_keys.split_at(changed_keys.len() / 2);
