@@ -1,12 +1,12 @@
 //! `deleted-keys`: deletes many keys in front of a page of live keys, as happens in a bucket that serves as a queue or
 //! a log. Compares the time to list that page with the time in a bucket that never had the deleted keys.
 
-use crate::service_under_test::{ServiceOptions, ServiceUnderTest};
+use super::runner::{Fixture, Scenario};
+use crate::{faults::ClusterOptions, service_under_test::ServiceOptions};
 use bulkhead_loadtest::{
     client::{ListQuery, PayloadSigning, S3Target, Session},
     clock,
     closed_loop::{join_tasks, spawn_for_each},
-    fleet::ProcessRole,
     latency::LatencyHistogram,
     load::LoadAccount,
 };
@@ -44,9 +44,18 @@ pub struct DeletedKeysOptions {
 /// Fails if a request fails, a listing is wrong, or the mean time behind the deleted keys exceeds [`SLOWDOWN_MAX`]
 /// times the time without them.
 pub async fn run(options: &DeletedKeysOptions) -> anyhow::Result<()> {
-    let service = options.service.connect_or_start().await?;
-    let target = create_unlimited_account(&service).await?;
-    let clean = LoadAccount::with_new_bucket(&target, "clean").await?;
+    let scenario = Scenario::on_any_fleet("deleted-keys", ClusterOptions::default(), 0);
+    scenario.run(&options.service, async |fixture| run_scenario(fixture, options).await).await
+}
+
+async fn run_scenario(fixture: &Fixture, options: &DeletedKeysOptions) -> anyhow::Result<()> {
+    // Neither the account's rate limits nor a router should slow down the test.
+    fixture.account_command(&["limits"], &["--write-requests", "1000000", "--delete-requests", "1000000"]).await?;
+    let nodes = fixture.nodes().await?;
+    let addresses: Vec<_> = nodes.iter().map(|node| node.address("endpoint")).collect::<Result<_, _>>()?;
+    let target = Arc::new(S3Target::for_nodes(&addresses, fixture.account.target.credentials().clone())?);
+
+    let clean = LoadAccount { target: target.clone(), bucket: fixture.account.bucket.clone() };
     let queue = LoadAccount::with_new_bucket(&target, "queue").await?;
     for account in [&clean, &queue] {
         account.populate(0..LIVE_KEYS, 0, options.clients, live_key).await?;
@@ -85,18 +94,6 @@ fn live_key(number: u64) -> String {
 /// Sorts before every live key.
 fn deleted_key(number: u64) -> String {
     format!("deleted/{number:08}")
-}
-
-/// Creates an account whose quota and rate limits do not slow down the test. Returns a target for its cell's endpoints.
-async fn create_unlimited_account(service: &ServiceUnderTest) -> anyhow::Result<Arc<S3Target>> {
-    let account = service.create_account("deleted-keys").await?;
-    let cluster = &service.cluster;
-    cluster.run_cli(&["account", "quota", &account.id.to_string(), "--objects", "none"]).await?;
-    cluster.set_account_limits(account.id, &["--write-requests", "1000000", "--delete-requests", "1000000"]).await?;
-
-    let nodes = cluster.processes_with_role(ProcessRole::Cell, Some(&account.cell)).await?;
-    let addresses: Vec<_> = nodes.iter().map(|node| node.address("endpoint")).collect::<Result<_, _>>()?;
-    Ok(Arc::new(S3Target::for_nodes(&addresses, account.target.credentials().clone())?))
 }
 
 async fn delete_keys(account: &LoadAccount, key_count: u64) -> anyhow::Result<()> {

@@ -12,24 +12,26 @@ use crate::{
 use anyhow::Context;
 use bulkhead_loadtest::{clock, limits::RESTART_TIMEOUT};
 use rand::seq::IndexedRandom as _;
-use std::{fmt, time::Duration};
+use std::time::Duration;
+
+/// The node whose links are cut.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Role {
+    Leader,
+    Follower,
+}
 
 /// A kind of network partition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Partition {
-    /// The leader can reach clients, but not the other nodes.
-    LeaderCutFromNodes,
-    /// The leader can reach neither nodes nor clients.
-    LeaderIsolated,
-    FollowerCutFromNodes,
-    FollowerIsolated,
-    /// The other nodes do not receive the leader's messages.
-    LeaderCannotSend,
-    /// The leader does not receive the other nodes' messages.
-    LeaderCannotReceive,
-    /// The other nodes do not receive a follower's messages.
-    FollowerCannotSend,
-    FollowerCannotReceive,
+    /// The node can reach clients, but not the other nodes.
+    CutFromNodes(Role),
+    /// The node can reach neither nodes nor clients.
+    Isolated(Role),
+    /// The other nodes do not receive the node's messages.
+    CannotSend(Role),
+    /// The node does not receive the other nodes' messages.
+    CannotReceive(Role),
     /// The link between the leader and one follower is cut. The third node can reach both.
     LeaderCutFromOneFollower,
     /// All links between nodes are cut, so no write can succeed.
@@ -38,78 +40,46 @@ enum Partition {
     LeaderIsolatedWhileIdle,
 }
 
-impl Partition {
-    const ALL: [Self; 11] = [
-        Self::LeaderCutFromNodes,
-        Self::LeaderIsolated,
-        Self::FollowerCutFromNodes,
-        Self::FollowerIsolated,
-        Self::LeaderCannotSend,
-        Self::LeaderCannotReceive,
-        Self::FollowerCannotSend,
-        Self::FollowerCannotReceive,
-        Self::LeaderCutFromOneFollower,
-        Self::AllNodeLinksCut,
-        Self::LeaderIsolatedWhileIdle,
-    ];
+/// The partitions of consecutive rounds, with their descriptions.
+const PARTITIONS: [(Partition, &str); 11] = [
+    (Partition::CutFromNodes(Role::Leader), "the leader cut from the other nodes"),
+    (Partition::Isolated(Role::Leader), "the leader cut from nodes and clients"),
+    (Partition::CutFromNodes(Role::Follower), "a follower cut from the other nodes"),
+    (Partition::Isolated(Role::Follower), "a follower cut from nodes and clients"),
+    (Partition::CannotSend(Role::Leader), "the leader not heard by the other nodes"),
+    (Partition::CannotReceive(Role::Leader), "the other nodes not heard by the leader"),
+    (Partition::CannotSend(Role::Follower), "a follower not heard by the other nodes"),
+    (Partition::CannotReceive(Role::Follower), "the other nodes not heard by a follower"),
+    (Partition::LeaderCutFromOneFollower, "the leader cut from one follower"),
+    (Partition::AllNodeLinksCut, "all nodes cut from each other"),
+    (Partition::LeaderIsolatedWhileIdle, "the leader cut from nodes and clients, with no client asking"),
+];
 
+impl Partition {
     /// The (sender, receiver) pairs whose packets are dropped, given the leader and another node.
     fn dropped_directions(self, leader: NetworkHost, follower: NetworkHost) -> Vec<(NetworkHost, NetworkHost)> {
+        let host_with = |role| if role == Role::Leader { leader } else { follower };
         let others = |host: NetworkHost| NetworkHost::nodes().filter(move |node| *node != host);
+        let outgoing = |host: NetworkHost| others(host).map(move |other| (host, other));
+        let incoming = |host: NetworkHost| others(host).map(move |other| (other, host));
         let both_directions = |host: NetworkHost, other: NetworkHost| [(host, other), (other, host)];
         let links_to_other_nodes = |host: NetworkHost| others(host).flat_map(move |other| both_directions(host, other));
+        let all_links = |host| links_to_other_nodes(host).chain(both_directions(host, NetworkHost::Clients));
+
         match self {
-            Self::LeaderCutFromNodes => links_to_other_nodes(leader).collect(),
-            Self::LeaderIsolated | Self::LeaderIsolatedWhileIdle => {
-                links_to_other_nodes(leader).chain(both_directions(leader, NetworkHost::Clients)).collect()
-            }
-            Self::FollowerCutFromNodes => links_to_other_nodes(follower).collect(),
-            Self::FollowerIsolated => {
-                links_to_other_nodes(follower).chain(both_directions(follower, NetworkHost::Clients)).collect()
-            }
-            Self::LeaderCannotSend => others(leader).map(|other| (leader, other)).collect(),
-            Self::LeaderCannotReceive => others(leader).map(|other| (other, leader)).collect(),
-            Self::FollowerCannotSend => others(follower).map(|other| (follower, other)).collect(),
-            Self::FollowerCannotReceive => others(follower).map(|other| (other, follower)).collect(),
+            Self::CutFromNodes(role) => links_to_other_nodes(host_with(role)).collect(),
+            Self::Isolated(role) => all_links(host_with(role)).collect(),
+            Self::CannotSend(role) => outgoing(host_with(role)).collect(),
+            Self::CannotReceive(role) => incoming(host_with(role)).collect(),
             Self::LeaderCutFromOneFollower => both_directions(leader, follower).into(),
-            Self::AllNodeLinksCut => {
-                NetworkHost::nodes().flat_map(|host| others(host).map(move |other| (host, other))).collect()
-            }
+            Self::AllNodeLinksCut => NetworkHost::nodes().flat_map(outgoing).collect(),
+            Self::LeaderIsolatedWhileIdle => all_links(leader).collect(),
         }
     }
 
     /// Whether writes must continue during the cut: a majority can communicate, and running clients can reach it.
     fn expects_writes_to_continue(self) -> bool {
-        match self {
-            Self::AllNodeLinksCut | Self::LeaderIsolatedWhileIdle => false,
-            Self::LeaderCutFromNodes
-            | Self::LeaderIsolated
-            | Self::FollowerCutFromNodes
-            | Self::FollowerIsolated
-            | Self::LeaderCannotSend
-            | Self::LeaderCannotReceive
-            | Self::FollowerCannotSend
-            | Self::FollowerCannotReceive
-            | Self::LeaderCutFromOneFollower => true,
-        }
-    }
-}
-
-impl fmt::Display for Partition {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::LeaderCutFromNodes => "the leader cut from the other nodes",
-            Self::LeaderIsolated => "the leader cut from nodes and clients",
-            Self::FollowerCutFromNodes => "a follower cut from the other nodes",
-            Self::FollowerIsolated => "a follower cut from nodes and clients",
-            Self::LeaderCannotSend => "the leader not heard by the other nodes",
-            Self::LeaderCannotReceive => "the other nodes not heard by the leader",
-            Self::FollowerCannotSend => "a follower not heard by the other nodes",
-            Self::FollowerCannotReceive => "the other nodes not heard by a follower",
-            Self::LeaderCutFromOneFollower => "the leader cut from one follower",
-            Self::AllNodeLinksCut => "all nodes cut from each other",
-            Self::LeaderIsolatedWhileIdle => "the leader cut from nodes and clients, with no client asking",
-        })
+        !matches!(self, Self::AllNodeLinksCut | Self::LeaderIsolatedWhileIdle)
     }
 }
 
@@ -133,7 +103,7 @@ pub async fn run(options: &RoundOptions) -> anyhow::Result<()> {
     let network = Network::create()?;
     let cluster_options = |_| ClusterOptions { network: Some(network), ..ClusterOptions::small() };
     let partition = async |fixture: &mut Fixture, traffic: &TrafficClients, round: u32| {
-        let partition = Partition::ALL[(round as usize - 1) % Partition::ALL.len()];
+        let (partition, description) = PARTITIONS[(round as usize - 1) % PARTITIONS.len()];
         let leader = find_leader(fixture).await?;
         let others: Vec<NetworkHost> = NetworkHost::nodes().filter(|node| *node != leader).collect();
         let follower = *others.choose(&mut fixture.rng).context("a cell has more than one node")?;
@@ -141,7 +111,7 @@ pub async fn run(options: &RoundOptions) -> anyhow::Result<()> {
         let longest_pause =
             cut_links(traffic, network, &partition.dropped_directions(leader, follower), partition).await;
         network.unblock_all_links()?;
-        Ok(format!("{partition}: longest pause of writes {:.1?}", longest_pause.context(partition)?))
+        Ok(format!("{description}: longest pause of writes {:.1?}", longest_pause.context(description)?))
     };
     options.run_rounds("partition", cluster_options, partition).await
 }
@@ -185,13 +155,19 @@ mod tests {
         let leader = NetworkHost::Node(2);
         let follower = NetworkHost::Node(3);
         let partition = |partition: Partition| partition.dropped_directions(leader, follower);
-        assert_eq!(partition(Partition::LeaderCannotSend), [(leader, NetworkHost::Node(1)), (leader, follower)]);
-        assert_eq!(partition(Partition::LeaderCannotReceive), [(NetworkHost::Node(1), leader), (follower, leader)]);
+        assert_eq!(
+            partition(Partition::CannotSend(Role::Leader)),
+            [(leader, NetworkHost::Node(1)), (leader, follower)]
+        );
+        assert_eq!(
+            partition(Partition::CannotReceive(Role::Leader)),
+            [(NetworkHost::Node(1), leader), (follower, leader)]
+        );
         assert_eq!(partition(Partition::LeaderCutFromOneFollower), [(leader, follower), (follower, leader)]);
         assert_eq!(partition(Partition::AllNodeLinksCut).len(), 6);
-        assert_eq!(partition(Partition::LeaderIsolated).len(), 6);
+        assert_eq!(partition(Partition::Isolated(Role::Leader)).len(), 6);
         assert!(
-            partition(Partition::LeaderCutFromNodes)
+            partition(Partition::CutFromNodes(Role::Leader))
                 .iter()
                 .all(|(from, to)| *from != NetworkHost::Clients && *to != NetworkHost::Clients)
         );

@@ -5,8 +5,11 @@
 //! limit. The first is triggered with an expired deadline, which costs the same as a rejection because of a full queue.
 //! The run fails if either costs more than a tenth of serving the PUT.
 
-use super::bench::{find_serving_node, local_processes};
-use crate::service_under_test::{ServiceOptions, Tenant};
+use super::{
+    bench::{find_serving_node, local_processes},
+    runner::{Fixture, Scenario},
+};
+use crate::{faults::ClusterOptions, service_under_test::ServiceOptions};
 use anyhow::Context as _;
 use bulkhead_loadtest::{
     client::Outcome,
@@ -86,15 +89,22 @@ pub struct RejectionOptions {
 /// # Errors
 /// Fails if a rejection costs too much, or the service is not on this machine.
 pub async fn run(options: &RejectionOptions) -> anyhow::Result<()> {
-    let service = options.service.connect_or_start().await?;
-    let Tenant { id, account, .. } = service.create_tenant("refusal").await?;
-    let processes = local_processes(&service).await;
-    let node = find_serving_node(&account, &processes).await.context("no node of the cell is on this machine")?;
-    let resource_meter = ResourceMeter::new(&processes, service.cluster.data_dir());
+    let scenario = Scenario::on_any_fleet("refusal", ClusterOptions::default(), 0);
+    scenario.run(&options.service, async |fixture| run_scenario(fixture, options).await).await
+}
+
+async fn run_scenario(fixture: &Fixture, options: &RejectionOptions) -> anyhow::Result<()> {
+    let processes = local_processes(&fixture.service).await;
+    let node =
+        find_serving_node(&fixture.account, &processes).await.context("no node of the cell is on this machine")?;
+    let resource_meter = ResourceMeter::new(&processes, fixture.cluster.data_dir());
     let mut cpu_ms_per_put: Vec<f64> = Vec::new();
 
     for expected in ExpectedOutcome::ALL {
-        service.cluster.set_account_limits(id, &["--write-requests", expected.write_rate_limit()]).await?;
+        fixture
+            .cluster
+            .set_account_limits(fixture.account_id, &["--write-requests", expected.write_rate_limit()])
+            .await?;
         let new_client = |index: usize| {
             let request = expected.request(format!("key/{index}"), options.size);
             Client { client: node.client(), request, expected }

@@ -7,10 +7,9 @@ use bulkhead_loadtest::{
     certify::{CellUnderTest, LargeObjects, prepare_declared_load},
     clock,
     fleet::ProcessRole,
-    load::{LoadPhase, LoadReport, RequestKind},
+    load::LoadPhase,
     machine,
 };
-use bulkhead_model::certification::Slo;
 use std::{cell::Cell, time::Duration};
 
 const MB_PER_CPU_SECOND_MIN: f64 = 500.0;
@@ -58,7 +57,7 @@ pub(super) async fn measure_tenant_latency(
     let slo = &cell.blueprint.slo;
     let baseline_report =
         load_engine.run(&[LoadPhase::new("before coding", Duration::from_secs(options.seconds), 1.0)], |_| ()).await?;
-    check_latency_objectives(slo, &baseline_report, performance_targets)?;
+    performance_targets.record_load(slo, &baseline_report)?;
 
     let phases = [LoadPhase::new("during coding", FAULT_INJECTION_ALLOWED_DURATION, 1.0)];
     let is_coding_finished = Cell::new(false);
@@ -75,28 +74,6 @@ pub(super) async fn measure_tenant_latency(
     });
 
     coding_result?;
-    check_latency_objectives(slo, &report?, performance_targets)?;
+    performance_targets.record_load(slo, &report?)?;
     objects.verify(&cell.nodes).await
-}
-
-fn check_latency_objectives(
-    slo: &Slo,
-    report: &LoadReport,
-    performance_targets: &mut PerformanceTargets,
-) -> anyhow::Result<()> {
-    anyhow::ensure!(report.wrong_responses.is_empty(), "wrong responses: {:?}", report.wrong_responses);
-    let phase = report.phases.first().context("the load has no results")?;
-    let group = phase.groups.values().next().context("the load has no tenants")?;
-    let name = &phase.name;
-    let failed_requests = group.total.failed() + group.total.shed;
-    let message = format!("{name}: {failed_requests} of {} requests failed in {:.1} s", group.offered, phase.seconds);
-    performance_targets.record(failed_requests == 0 && group.total.succeeded > 0, message);
-    for (kind, objective) in
-        [(RequestKind::Put, slo.put_p99_ms), (RequestKind::Get, slo.get_p99_ms), (RequestKind::List, slo.list_p99_ms)]
-    {
-        let Some(p99) = group.kinds.get(&kind).map(|kind_stats| kind_stats.latency.p99_ms) else { continue };
-        performance_targets
-            .record(p99 <= objective as f64, format!("{name}: {kind} p99 {p99:.0} ms (objective {objective} ms)"));
-    }
-    Ok(())
 }

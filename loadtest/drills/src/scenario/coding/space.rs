@@ -1,9 +1,9 @@
 //! Measures the disk space of erasure-coded objects after their replicated copies have been freed.
 
 use super::{PerformanceTargets, PopulatedCell};
-use crate::limits::{SPACE_RECLAIM_TIMEOUT, STATUS_POLL_INTERVAL};
+use crate::{limits::SPACE_RECLAIM_TIMEOUT, scenario::runner::poll};
 use anyhow::Context as _;
-use bulkhead_loadtest::{clock, machine};
+use bulkhead_loadtest::machine;
 use bulkhead_model::{
     api::cell::{ErasureCodingStats, NodeStorage},
     text,
@@ -30,9 +30,8 @@ pub(super) async fn measure(
     performance_targets: &mut PerformanceTargets,
 ) -> anyhow::Result<()> {
     let stored_bytes = populated_cell.objects.total_bytes();
-    let deadline = clock::now() + SPACE_RECLAIM_TIMEOUT;
     let mut space = SpaceUsage::default();
-    loop {
+    let check = async || {
         let previous = std::mem::take(&mut space);
         let nodes = populated_cell.tested_cell.storage_reports().await?;
         for node in &nodes {
@@ -41,17 +40,11 @@ pub(super) async fn measure(
 
         // The files are measured later than the nodes' reports, so one sample may be inconsistent. Wait until two
         // consecutive samples agree.
-        if space == previous && are_replicated_copies_reclaimed(&nodes, space.live) {
-            break;
-        }
-
-        anyhow::ensure!(
-            clock::now() < deadline,
-            "the copies were not reclaimed: {} are live",
-            text::format_bytes(space.live)
-        );
-        tokio::time::sleep(STATUS_POLL_INTERVAL).await;
-    }
+        let is_reclaimed = space == previous && are_replicated_copies_reclaimed(&nodes, space.live);
+        anyhow::ensure!(is_reclaimed, "{} are live", text::format_bytes(space.live));
+        Ok(())
+    };
+    poll("the copies were not reclaimed", SPACE_RECLAIM_TIMEOUT, check).await?;
 
     let used_bytes = space.allocated - space.preallocated;
     let [total, live, preallocated] = [space.allocated, space.live, space.preallocated].map(text::format_bytes);

@@ -3,16 +3,18 @@
 use super::{
     PerformanceTargets,
     throttled_cell::{
-        DISK_BYTES_PER_SECOND, LATENCY_OBJECTIVE_MS, OBJECT_BYTES, ThrottledCell, bytes_to_mib,
-        measure_total_disk_utilisation,
+        DISK_BYTES_PER_SECOND, OBJECT_BYTES, ThrottledCell, bytes_to_mib, measure_total_disk_utilisation,
     },
 };
 use anyhow::Context as _;
 use bulkhead_loadtest::load::{
-    AccountGroup, ArrivalPattern, ByteSize, KeyPopularity, LatencyQuantiles, LoadEngine, LoadPhase, LoadReport,
-    RequestKind, SizeDistribution, WeightedOperation, Workload,
+    AccountGroup, ArrivalPattern, ByteSize, KeyPopularity, LoadEngine, LoadPhase, LoadReport, RequestKind,
+    SizeDistribution, WeightedOperation, Workload,
 };
-use bulkhead_model::api::{cell::NODE_STORAGE, faults::Fault};
+use bulkhead_model::{
+    api::{cell::NODE_STORAGE, faults::Fault},
+    certification::Slo,
+};
 use std::time::Duration;
 
 const TENANT_GROUP_NAME: &str = "tenants";
@@ -31,18 +33,20 @@ pub(super) async fn measure(
     let tested_cell = &cell.tested_cell;
     let account = tested_cell.create_account(TENANT_GROUP_NAME).await?.to_load_account();
     let engine = LoadEngine::prepare(workload(cell, bytes_per_disk)?, vec![account], 1).await?;
-    let run_load = async |scale| engine.run(&[LoadPhase::new("load", window_duration, scale)], |_| ()).await;
+    let run_load = async |name: &str, scale| engine.run(&[LoadPhase::new(name, window_duration, scale)], |_| ()).await;
+    let slo = &tested_cell.blueprint.slo;
     let node = tested_cell.nodes.last().context("a cell has nodes")?;
     let disks = node.admin_client.get(NODE_STORAGE).await?.disks;
     let disk = disks.iter().find(|disk| !disk.has_index).context("the node has only the index's disk")?;
 
     cell.reset_faults_and_throttle().await?;
-    check_latency("declared load", &run_load(1.0).await?, performance_targets)?;
-    let (baseline_report, baseline_busy_disks) = measure_total_disk_utilisation(node, run_load(HALF_LOAD)).await?;
-    let baseline_p50_ms = check_latency("half load", &baseline_report?, performance_targets)?.p50_ms;
+    check_latency(slo, &run_load("declared load", 1.0).await?, performance_targets)?;
+    let (baseline_report, baseline_busy_disks) =
+        measure_total_disk_utilisation(node, run_load("half load", HALF_LOAD)).await?;
+    let baseline_p50_ms = check_latency(slo, &baseline_report?, performance_targets)?;
 
     tested_cell.inject_fault(node, &Fault::HangDisk { path: disk.path.clone().into() }).await?;
-    let hung_p50_ms = check_latency("hung disk", &run_load(HALF_LOAD).await?, performance_targets)?.p50_ms;
+    let hung_p50_ms = check_latency(slo, &run_load("hung disk", HALF_LOAD).await?, performance_targets)?;
     let message = format!("hung disk: median latency {hung_p50_ms:.0} ms, and {baseline_p50_ms:.0} ms before");
     performance_targets.record(hung_p50_ms <= baseline_p50_ms * HUNG_DISK_P50_RATIO_MAX, message);
 
@@ -53,7 +57,7 @@ pub(super) async fn measure(
     )
     .await?;
     let repair = repair?;
-    check_latency("repair", &repair.load_report, performance_targets)?;
+    check_latency(slo, &repair.load_report, performance_targets)?;
 
     // The node's remaining disks are the bottleneck: they write every repaired copy, while the twelve disks of the
     // other nodes share the reads.
@@ -109,29 +113,10 @@ fn workload(cell: &ThrottledCell, bytes_per_disk: u64) -> anyhow::Result<Workloa
     Ok(Workload { name: "declared capacity".into(), groups: vec![group] })
 }
 
-/// Records whether every request succeeded and the latency objectives were met. Returns the latency of all requests.
-fn check_latency(
-    name: &str,
-    report: &LoadReport,
-    performance_targets: &mut PerformanceTargets,
-) -> anyhow::Result<LatencyQuantiles> {
-    anyhow::ensure!(report.wrong_responses.is_empty(), "{name}: wrong responses: {:?}", report.wrong_responses);
-    let group = report
-        .phases
-        .first()
-        .and_then(|phase| phase.groups.get(TENANT_GROUP_NAME))
-        .context("the load has no results")?;
-    let p99 = |kind| group.kinds.get(&kind).map_or(f64::INFINITY, |result| result.latency.p99_ms);
-    let put_p99_ms = p99(RequestKind::Put);
-    let get_p99_ms = p99(RequestKind::Get);
-    let failed_requests = group.total.failed() + group.total.shed;
-    let latency =
-        format!("p99 of PUT {put_p99_ms:.0} ms, of GET {get_p99_ms:.0} ms (objective {LATENCY_OBJECTIVE_MS} ms)");
-    let message = format!("{name}: {latency}; {failed_requests} of {} requests failed", group.offered);
-    performance_targets
-        .record(failed_requests == 0 && put_p99_ms.max(get_p99_ms) <= LATENCY_OBJECTIVE_MS as f64, message);
-    if failed_requests > 0 {
-        println!("       {} times 503 SlowDown; other errors: {:?}", group.total.shed, group.total.failures);
-    }
-    Ok(group.total.latency)
+/// Records whether the load met its targets, and returns the median latency in milliseconds.
+fn check_latency(slo: &Slo, report: &LoadReport, performance_targets: &mut PerformanceTargets) -> anyhow::Result<f64> {
+    let group = performance_targets.record_load(slo, report)?;
+    let has_both_kinds = [RequestKind::Put, RequestKind::Get].iter().all(|kind| group.kinds.contains_key(kind));
+    anyhow::ensure!(has_both_kinds, "the load did not have both PUTs and GETs; increase --seconds");
+    Ok(group.total.latency.p50_ms)
 }

@@ -18,7 +18,7 @@ pub(super) const DISK_BYTES_PER_SECOND: u64 = 2 << 20;
 pub(super) const SEEK_MS: u64 = 10;
 /// Each object is a single chunk, which takes about 75 ms of disk time.
 pub(super) const OBJECT_BYTES: u64 = 128 << 10;
-pub(super) const LATENCY_OBJECTIVE_MS: u64 = 1_000;
+const LATENCY_OBJECTIVE_MS: u64 = 1_000;
 /// The request rates that the blueprint declares for each disk of a node. Together they keep the disks busy about half
 /// of the time.
 const PUTS_PER_SECOND_PER_DISK: u64 = 2;

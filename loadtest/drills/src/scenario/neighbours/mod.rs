@@ -14,10 +14,8 @@
 mod noise;
 mod quiet;
 
-use crate::{
-    faults::ClusterOptions,
-    service_under_test::{ServiceOptions, ServiceUnderTest, Tenant},
-};
+use super::runner::{Fixture, Scenario};
+use crate::{faults::ClusterOptions, service_under_test::ServiceOptions};
 use bulkhead_loadtest::{
     closed_loop::{RunTiming, WindowStats},
     load::LoadAccount,
@@ -97,31 +95,33 @@ pub async fn run(options: &NeighboursOptions) -> anyhow::Result<()> {
 /// Runs all kinds of noise with or without isolation. Returns a violation for each way in which the quiet accounts were
 /// affected more than allowed.
 async fn run_all_noise_kinds(options: &NeighboursOptions, has_isolation: bool) -> anyhow::Result<Vec<String>> {
-    let service = if has_isolation && !options.both {
-        options.service.connect_or_start().await?
+    let cluster_options = ClusterOptions { without_admission_control: !has_isolation, ..ClusterOptions::default() };
+    let scenario = if has_isolation && !options.both {
+        Scenario::on_any_fleet("noisy", cluster_options, 0)
     } else {
-        let cluster_options = ClusterOptions { without_admission_control: !has_isolation, ..ClusterOptions::default() };
-        options.service.start_private_cluster(cluster_options).await?
+        Scenario::new("noisy", cluster_options, 0)
     };
 
-    let noisy_tenant = service.create_tenant("noisy").await?;
-    let quiet_accounts = quiet::create_accounts(&service, &noisy_tenant.cell, options.quiet).await?;
-    println!("{} isolation:", if has_isolation { "with" } else { "without" });
-    println!("{TABLE_HEADER}");
+    let drill = async |fixture: &mut Fixture| {
+        let quiet_accounts = quiet::create_accounts(fixture, options.quiet).await?;
+        println!("{} isolation:", if has_isolation { "with" } else { "without" });
+        println!("{TABLE_HEADER}");
 
-    let test_run = TestRun { options, service: &service, noisy_tenant: &noisy_tenant, quiet_accounts: &quiet_accounts };
-    let mut violations = Vec::new();
-    for &kind in &options.kinds {
-        violations.extend(test_run.measure_with_noise(kind, has_isolation).await?);
-    }
-    Ok(violations)
+        let test_run = TestRun { options, fixture, quiet_accounts: &quiet_accounts };
+        let mut violations = Vec::new();
+        for &kind in &options.kinds {
+            violations.extend(test_run.measure_with_noise(kind, has_isolation).await?);
+        }
+        Ok(violations)
+    };
+    scenario.run(&options.service, drill).await
 }
 
 /// Common parameters of all measurements on one cluster.
 struct TestRun<'r> {
     options: &'r NeighboursOptions,
-    service: &'r ServiceUnderTest,
-    noisy_tenant: &'r Tenant,
+    /// Its account is the noisy one.
+    fixture: &'r Fixture,
     quiet_accounts: &'r [LoadAccount],
 }
 
@@ -150,7 +150,7 @@ impl TestRun<'_> {
         // each client may have one more request in flight.
         let served_rate = if is_limit_enforced { kind.allowed_rate() } else { kind.offered_rate(self.options.times) };
         let keys_per_round = (served_rate * options.seconds as f64 * 2.0) as u64 + options.clients as u64;
-        noise::populate(&self.noisy_tenant.account, kind, keys_per_round * options.rounds).await?;
+        noise::populate(&self.fixture.account, kind, keys_per_round * options.rounds).await?;
         self.set_noisy_account_limit(kind, &kind.limit_option_and_value().1.to_string()).await?;
 
         let rounds = self.run_rounds(kind, keys_per_round).await;
@@ -208,16 +208,14 @@ impl TestRun<'_> {
             quiet::measure(self.quiet_accounts, rate, window).await
         };
 
-        let (noise_stats, stats) = tokio::join!(
-            noise::generate(&self.noisy_tenant.account, noise_options, run_timing, destination),
-            quiet_stats
-        );
+        let (noise_stats, stats) =
+            tokio::join!(noise::generate(&self.fixture.account, noise_options, run_timing, destination), quiet_stats);
         tokio::time::sleep(PAUSE_BETWEEN_WINDOWS).await;
         Ok((stats?, noise_stats?))
     }
 
     async fn set_noisy_account_limit(&self, kind: NoiseKind, value: &str) -> anyhow::Result<()> {
-        self.service.cluster.set_account_limits(self.noisy_tenant.id, &[kind.limit_option_and_value().0, value]).await
+        self.fixture.account_command(&["limits"], &[kind.limit_option_and_value().0, value]).await.map(drop)
     }
 }
 

@@ -2,13 +2,12 @@
 //! schedule, and alternately writes and reads.
 
 use super::SMALL_OBJECT_BYTES;
-use crate::service_under_test::ServiceUnderTest;
+use crate::scenario::runner::Fixture;
 use bulkhead_loadtest::{
     closed_loop::add_error_counts,
     latency::LatencyHistogram,
     load::{FixedRateLoad, LoadAccount, Request, StopOnDrop},
 };
-use bulkhead_model::CellId;
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use tokio::runtime::Handle;
 
@@ -40,15 +39,11 @@ impl QuietStats {
     }
 }
 
-/// Creates `count` accounts in `cell`, each with the object that it reads.
-pub async fn create_accounts(
-    service: &ServiceUnderTest,
-    cell: &CellId,
-    count: usize,
-) -> anyhow::Result<Vec<LoadAccount>> {
+/// Creates `count` accounts in the fixture's cell, each with the object that it reads.
+pub async fn create_accounts(fixture: &Fixture, count: usize) -> anyhow::Result<Vec<LoadAccount>> {
     let mut accounts = Vec::new();
     for _ in 0..count {
-        let account = service.create_tenant_in("quiet", |other| other == cell).await?.account;
+        let account = fixture.create_neighbour().await?;
         account.populate(0..1, SMALL_OBJECT_BYTES, 1, |_| READ_KEY.into()).await?;
         accounts.push(account);
     }
