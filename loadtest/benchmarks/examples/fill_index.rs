@@ -11,7 +11,6 @@ use anyhow::{Context as _, bail, ensure};
 use bulkhead_cell::config::Config;
 use bulkhead_cell_chunks::disk::RealDisk;
 use bulkhead_cell_index::{
-    apply::IndexStateMachine,
     command::{Command, CommandEnvelope, CommandResponse, PutObject, WriteCondition},
     record::{BlobId, BucketId, Etag, Layout, Object},
     view::IndexView,
@@ -27,7 +26,6 @@ use md5::{Digest as _, Md5};
 use std::{
     fs,
     path::{Path, PathBuf},
-    sync::Arc,
 };
 
 #[global_allocator]
@@ -96,21 +94,9 @@ fn load_node_configs(cell_dir: &Path) -> anyhow::Result<Vec<Config>> {
 }
 
 async fn fill(node_config: &Config, arguments: &Arguments) -> anyhow::Result<()> {
-    let sizes = &node_config.blueprint.sizes;
-    let state_machine = Arc::new(
-        IndexStateMachine::new(node_config.blueprint.capacity.clone())
-            .with_erasure(node_config.blueprint.erasure_config()),
-    );
-    let cache_bytes = usize::try_from(sizes.index_cache_bytes)?;
     let resource_limits = bulkhead_raft_store::ResourceLimits::from_blueprint(&node_config.blueprint);
-    let mut store = UnreplicatedStore::open(
-        &node_config.file.data.join("index"),
-        state_machine,
-        cache_bytes,
-        resource_limits,
-        sizes.checkpoint_log_bytes,
-    )?;
-
+    let mut store =
+        index_commands::open(&node_config.file.data.join("index"), &node_config.blueprint, resource_limits)?;
     let bucket = BenchmarkBucket::find(node_config, IndexView::new(store.view()), &arguments.bucket).await?;
     ensure!(
         bucket.object_count <= arguments.objects,

@@ -8,7 +8,6 @@ mod index_commands;
 
 use anyhow::{Context as _, ensure};
 use bulkhead_cell_index::{
-    apply::IndexStateMachine,
     command::{Command, CommandEnvelope, CommandResponse, PutObject},
     feed::FeedCommand,
     list::ListQuery,
@@ -22,7 +21,7 @@ use bulkhead_model::{Blueprint, NodeId, RequestId, Timestamp};
 use bulkhead_raft_store::unreplicated::{BlocksRead, StoreMemoryUsage, UnreplicatedStore};
 use bulkhead_service::env::Rng;
 use clap::Parser;
-use std::{path::PathBuf, sync::Arc};
+use std::path::PathBuf;
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
@@ -38,7 +37,7 @@ struct Arguments {
     requests: u64,
     /// Block cache of the store, MiB [default: that of the blueprint `dev`]
     #[arg(long)]
-    cache: Option<usize>,
+    cache: Option<u64>,
     /// Directory for the index, deleted afterwards [default: a temporary one]
     #[arg(long)]
     dir: Option<PathBuf>,
@@ -142,20 +141,12 @@ struct BenchIndex {
 }
 
 impl BenchIndex {
-    fn open(dir: &std::path::Path, cache_mib: Option<usize>) -> anyhow::Result<Self> {
-        let dev_blueprint = Blueprint::parse(include_str!("../../../blueprints/dev.toml"))?;
-        let cache_bytes = cache_mib.map_or(usize::try_from(dev_blueprint.sizes.index_cache_bytes)?, |mib| mib << 20);
-        let capacity =
-            bulkhead_model::blueprint::Capacity { bytes: u64::MAX, objects: u64::MAX, ..dev_blueprint.capacity };
-        let state_machine = Arc::new(IndexStateMachine::new(capacity));
-
-        let store = UnreplicatedStore::open(
-            dir,
-            state_machine,
-            cache_bytes,
-            Default::default(),
-            dev_blueprint.sizes.checkpoint_log_bytes,
-        )?;
+    fn open(dir: &std::path::Path, cache_mib: Option<u64>) -> anyhow::Result<Self> {
+        let mut blueprint = Blueprint::parse(include_str!("../../../blueprints/dev.toml"))?;
+        blueprint.sizes.index_cache_bytes = cache_mib.map_or(blueprint.sizes.index_cache_bytes, |mib| mib << 20);
+        blueprint.capacity.bytes = u64::MAX;
+        blueprint.capacity.objects = u64::MAX;
+        let store = index_commands::open(dir, &blueprint, Default::default())?;
 
         let bucket = BucketId(0);
         let upload_epoch = UploadEpoch(0);

@@ -8,7 +8,6 @@ mod index_commands;
 
 use anyhow::{Context as _, bail, ensure};
 use bulkhead_cell_index::{
-    apply::IndexStateMachine,
     command::{Command, CommandEnvelope, CommandResponse},
     format, keys,
 };
@@ -18,7 +17,6 @@ use bulkhead_model::{Blueprint, NodeId, RequestId, Timestamp};
 use bulkhead_raft_store::{ResourceLimits, unreplicated::UnreplicatedStore};
 use bulkhead_service::env::{Clock, Rng};
 use clap::Parser;
-use std::sync::Arc;
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
@@ -38,7 +36,7 @@ struct Arguments {
 /// stores to answer retried writes, which is what the benchmark tests.
 const OBJECTS: u64 = 10_000;
 const COMMANDS_PER_BATCH: usize = 200;
-const CACHE_BYTES: usize = 512 << 20;
+const CACHE_BYTES: u64 = 512 << 20;
 
 struct Node {
     store: UnreplicatedStore,
@@ -65,17 +63,10 @@ fn main() -> anyhow::Result<()> {
     let Arguments { rate, minutes } = Arguments::parse();
     let mut blueprint = Blueprint::parse(include_str!("../../../blueprints/aws-small.toml"))?;
     blueprint.capacity.puts_per_second = rate;
+    blueprint.sizes.index_cache_bytes = CACHE_BYTES;
 
     let dir = tempfile::tempdir()?;
-    let resource_limits = ResourceLimits::from_blueprint(&blueprint);
-    let state_machine = Arc::new(IndexStateMachine::new(blueprint.capacity));
-    let mut store = UnreplicatedStore::open(
-        dir.path(),
-        state_machine,
-        CACHE_BYTES,
-        resource_limits,
-        blueprint.sizes.checkpoint_log_bytes,
-    )?;
+    let mut store = index_commands::open(dir.path(), &blueprint, ResourceLimits::from_blueprint(&blueprint))?;
     store.apply([UnreplicatedStore::raise_version_command(format::NEWEST_FORMAT)])?;
 
     let mut node = Node { store, rng: Rng::from_seed(1) };
