@@ -180,7 +180,7 @@ pub fn report(args: &ReportArgs) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn read_certificate(file: &Path) -> anyhow::Result<Certificate> {
+pub(crate) fn read_certificate(file: &Path) -> anyhow::Result<Certificate> {
     let bytes = std::fs::read(file).with_context(|| format!("reading {}", file.display()))?;
     Certificate::parse(&bytes).with_context(|| format!("{}", file.display()))
 }

@@ -29,3 +29,4 @@ pub mod report;
 pub mod resource_meter;
 pub mod tls;
 pub mod workload;
+pub mod write_acks;

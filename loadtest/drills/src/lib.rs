@@ -13,7 +13,6 @@ mod idle_priority;
 mod limits;
 #[cfg(test)]
 mod load_engine_tests;
-mod oracle;
 mod powercut;
 mod scenario;
 mod service_under_test;

@@ -1,9 +1,9 @@
 //! The certification phases that test the cell's capacity limits, and verify all data that the run has written.
 
-use super::{cell_under_test::TestAccount, real_object_fill, run::CertificationRun, trace::PhaseTrace};
+use super::{real_object_fill, run::CertificationRun, trace::PhaseTrace};
 use crate::{
-    client::{Outcome, PayloadSigning, PutRequest, Rejection, Session},
-    load::VerifyReport,
+    client::{Outcome, Rejection},
+    load::{LoadAccount, Request, VerifyReport},
 };
 use bulkhead_api::certificate::Threshold;
 use bulkhead_model::api::{cell::SET_SIMULATED_USAGE, faults::SimulatedUsage};
@@ -39,7 +39,7 @@ pub async fn test_full_cell(run: &mut CertificationRun<'_>, trace: &mut PhaseTra
         real_object_fill::run(run, trace).await?;
     }
 
-    let account = run.tested_cell.create_account("full").await?;
+    let account = run.tested_cell.create_account("full").await?.to_load_account();
     let capacity = run.tested_cell.blueprint.capacity.clone();
     for (limit_name, objects_that_fit) in [("objects", FREE_OBJECTS), ("bytes", FREE_BYTES / OBJECT_BYTES)] {
         // Queries the leader, because followers may not have applied the last acknowledged writes yet.
@@ -77,35 +77,31 @@ pub async fn test_full_cell(run: &mut CertificationRun<'_>, trace: &mut PhaseTra
 }
 
 async fn write_past_limit(
-    account: &TestAccount,
+    account: &LoadAccount,
     limit_name: &str,
     objects_that_fit: u64,
 ) -> anyhow::Result<FillResult> {
-    let mut session = Session::new(account.target.clone(), PayloadSigning::Unsigned);
+    let mut client = account.client();
     let mut fill_result = FillResult::default();
     let object_key = |number: u64| format!("{limit_name}/{number:04}");
+    let put = |key| Request::Put { key, bytes: OBJECT_BYTES };
     for number in 0..objects_that_fit + WRITES_OVER_LIMIT {
-        if fill_result.record(put(&mut session, account, &object_key(number)).await) {
+        if fill_result.record(client.send(&put(object_key(number))).await.map(drop)) {
             fill_result.accepted += 1;
         }
     }
 
     for number in 0..OBJECTS_TO_DELETE.min(fill_result.accepted) {
-        session.delete(&account.bucket, &object_key(number)).await.require_ok("deleting from a full cell")?;
+        client.send(&Request::Delete { key: object_key(number) }).await.require_ok("deleting from a full cell")??;
     }
 
     for number in 0..OBJECTS_TO_DELETE {
-        if fill_result.record(put(&mut session, account, &format!("again-{}", object_key(number))).await) {
+        if fill_result.record(client.send(&put(format!("again-{}", object_key(number)))).await.map(drop)) {
             fill_result.accepted_after_delete += 1;
         }
     }
 
     Ok(fill_result)
-}
-
-async fn put(session: &mut Session, account: &TestAccount, key: &str) -> Outcome<()> {
-    let put = PutRequest::with_generated_content(&account.bucket, key, 1, OBJECT_BYTES);
-    session.put(&put).await.map(drop)
 }
 
 impl FillResult {
@@ -131,13 +127,8 @@ pub async fn verify_all_keys(run: &mut CertificationRun<'_>, trace: &mut PhaseTr
     let mut total = VerifyReport::default();
     for engine in std::iter::once(&run.main).chain(&run.phase_engines) {
         let report = engine.verify().await?;
-        total.keys += report.keys;
-        total.bytes += report.bytes;
-        total.absent += report.absent;
-        total.with_unknown_writes += report.with_unknown_writes;
-        total.unreadable += report.unreadable;
-        total.wrong += report.wrong;
-        total.failure_examples.extend(report.failure_examples);
+        total.add(&report);
+        trace.notes.extend(report.failure_examples);
     }
 
     for (name, value) in [
@@ -145,18 +136,12 @@ pub async fn verify_all_keys(run: &mut CertificationRun<'_>, trace: &mut PhaseTr
         ("bytes", total.bytes),
         ("keys_absent", total.absent),
         ("keys_with_unknown_writes", total.with_unknown_writes),
-        ("keys_unreadable", total.unreadable),
-        ("keys_wrong", total.wrong),
     ] {
         trace.stats.insert(name.into(), value);
     }
 
-    for name in ["keys_wrong", "keys_unreadable"] {
-        let value = trace.stats.get(name).copied().unwrap_or(0);
-        trace.add_criterion(name, value, Threshold::AtMost(0));
-    }
-
-    trace.notes.extend(total.failure_examples);
+    trace.add_stat_and_criterion("keys_wrong", total.wrong, Threshold::AtMost(0));
+    trace.add_stat_and_criterion("keys_unreadable", total.unreadable, Threshold::AtMost(0));
     Ok(())
 }
 

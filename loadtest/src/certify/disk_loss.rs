@@ -7,7 +7,7 @@ use super::{
     cell_under_test::CellUnderTest, criteria, disk_repair::DiskRepairStats, load_phases::TENANTS_GROUP,
     run::CertificationRun, trace::PhaseTrace, workloads,
 };
-use crate::load::{LoadAccount, LoadEngine};
+use crate::load::LoadEngine;
 use anyhow::Context as _;
 use bulkhead_api::certificate::{Criterion, Threshold};
 use bulkhead_model::{
@@ -18,7 +18,6 @@ use bulkhead_model::{
     certification::CertificationProfile,
     text,
 };
-use std::sync::Arc;
 
 const STAT_PREFIX: &str = "disk_loss_";
 /// The load during the repair, as a fraction of the request rate that the blueprint declares.
@@ -51,11 +50,7 @@ async fn fail_disk_and_verify_repair(run: &mut CertificationRun<'_>, trace: &mut
     let disks_before = node.admin_client.get(NODE_STORAGE).await?.disks;
 
     // A node reads its own copy of a chunk if it has one, so reading through this node checks the repaired chunks.
-    let test_account = tested_cell.create_account("disk-loss").await?;
-    let account = LoadAccount {
-        target: Arc::new(test_account.target.with_address(node.s3_address)),
-        bucket: test_account.bucket,
-    };
+    let account = tested_cell.create_account("disk-loss").await?.to_load_account().with_address(node.s3_address);
     let test_data_engine =
         LoadEngine::prepare(workloads::for_disk_loss_test(&tested_cell.blueprint, run.profile), vec![account], 7)
             .await?;

@@ -9,10 +9,11 @@ use super::{
     trace::{PhaseTrace, TraceEvent},
 };
 use crate::{
-    client::{Outcome, PayloadSigning, PutRequest, S3Target, Session},
+    client::{Outcome, PutRequest},
     clock,
     limits::{WRITE_PROBE_DURATION_MAX, WRITE_PROBE_INTERVAL, WRITE_PROBE_TIMEOUT},
-    load::LoadPhase,
+    load::{LoadAccount, LoadPhase},
+    write_acks::WriteAckTracker,
 };
 use anyhow::Context as _;
 use bulkhead_api::certificate::Threshold;
@@ -21,10 +22,7 @@ use bulkhead_model::{
     certification::{CertificationProfile, Phase},
 };
 use futures::future::try_join_all;
-use std::{
-    sync::Arc,
-    time::{Duration, Instant},
-};
+use std::time::Duration;
 
 /// The load runs this long before a node is killed, so that requests are in flight.
 const KILL_DELAY: Duration = Duration::from_millis(200);
@@ -64,26 +62,14 @@ pub async fn az_loss(run: &mut CertificationRun<'_>, trace: &mut PhaseTrace) -> 
         LoadPhase::new("az_loss", run.phase_duration(Phase::AzLoss), scale),
     ];
 
-    let started_ms = run.elapsed_ms();
-    let tested_cell = run.tested_cell;
-    let progress_display = &mut run.progress_display;
-    let engine = &run.main;
-    let load_future = engine.run(&load_phases, |progress| progress_display.print_tick(progress));
-
-    let (report, killed_at) = tokio::join!(load_future, async {
+    let (report, killed_at) = tokio::join!(run.run_load(trace, &run.main, &load_phases), async {
         tokio::time::sleep(KILL_DELAY).await;
-        try_join_all(lost_nodes.iter().map(|node| tested_cell.inject_fault(node, &Fault::Kill))).await?;
-        anyhow::Ok(clock::now())
+        try_join_all(lost_nodes.iter().map(|node| run.tested_cell.inject_fault(node, &Fault::Kill))).await?;
+        anyhow::Ok(run.elapsed_ms())
     });
 
     let report = report?;
-    let killed_at = killed_at?;
-    trace.events.push(TraceEvent {
-        at_ms: elapsed_ms_at(run, killed_at),
-        description: format!("AZ {} is gone", node_in_lost_az.az),
-    });
-
-    trace.add_report(&report, started_ms, |_| true);
+    trace.events.push(TraceEvent { at_ms: killed_at?, description: format!("AZ {} is gone", node_in_lost_az.az) });
     let [disruption_result, degraded_result] = report.phases.as_slice() else {
         anyhow::bail!("two stretches were asked for")
     };
@@ -102,35 +88,21 @@ pub async fn az_loss(run: &mut CertificationRun<'_>, trace: &mut PhaseTrace) -> 
 
 /// Kills the leader, several times, and measures the longest gap between acknowledged writes.
 pub async fn leader_loss(run: &mut CertificationRun<'_>, trace: &mut PhaseTrace) -> anyhow::Result<()> {
-    let account = run.tested_cell.create_account("failover").await?;
+    let account = run.tested_cell.create_account("failover").await?.to_load_account();
     let duration = Duration::from_millis(run.schedule.failover_ms);
     let mut longest_gap_ms = 0;
     let mut wrong_responses = 0;
     for _ in 0..run.schedule.leader_kills {
         let leader = run.tested_cell.leader().await?;
-        let load_phase = LoadPhase::new(trace.phase.name(), duration, run.scale_for_rate(run.declared_rate()));
-        let started_ms = run.elapsed_ms();
-        let tested_cell = run.tested_cell;
-        let progress_display = &mut run.progress_display;
-        let engine = &run.main;
-        let load_phases = [load_phase];
-        let load_future = engine.run(&load_phases, |progress| progress_display.print_tick(progress));
-
-        let (report, gap) = tokio::join!(load_future, async {
+        let (report, gap) = tokio::join!(run.run_main_load(trace, run.declared_rate(), duration), async {
             tokio::time::sleep(KILL_DELAY).await;
-            tested_cell.inject_fault(&leader, &Fault::Kill).await?;
-            let killed_at = clock::now();
-            anyhow::Ok((killed_at, measure_write_gap(&account.target, &account.bucket, killed_at, duration).await))
+            run.tested_cell.inject_fault(&leader, &Fault::Kill).await?;
+            anyhow::Ok((run.elapsed_ms(), measure_write_gap(&account, duration).await))
         });
 
         let report = report?;
-        let (killed_at, gap) = gap?;
-        trace.events.push(TraceEvent {
-            at_ms: elapsed_ms_at(run, killed_at),
-            description: format!("leader {} is killed", leader.id),
-        });
-
-        trace.add_report(&report, started_ms, |_| true);
+        let (at_ms, gap) = gap?;
+        trace.events.push(TraceEvent { at_ms, description: format!("leader {} is killed", leader.id) });
         wrong_responses += criteria::count_wrong_responses(&report);
         if trace.stats.is_empty() {
             trace.stats =
@@ -148,29 +120,25 @@ pub async fn leader_loss(run: &mut CertificationRun<'_>, trace: &mut PhaseTrace)
     Ok(())
 }
 
-/// Returns the longest time between two acknowledged writes after `killed_at`. Measures for `duration`, and then until
-/// a write is acknowledged, but for no longer than [`WRITE_PROBE_DURATION_MAX`].
-async fn measure_write_gap(target: &Arc<S3Target>, bucket: &str, killed_at: Instant, duration: Duration) -> Duration {
-    let end = killed_at + duration;
-    let deadline = killed_at + WRITE_PROBE_DURATION_MAX;
-    let mut last_ack_at = killed_at;
-    let mut longest_gap = Duration::ZERO;
+/// Returns the longest time between two acknowledged writes from now on. Measures for `duration`, and then until a
+/// write is acknowledged, but for no longer than [`WRITE_PROBE_DURATION_MAX`].
+async fn measure_write_gap(account: &LoadAccount, duration: Duration) -> Duration {
+    let started_at = clock::now();
+    let acks = WriteAckTracker::starting_at(started_at);
     let mut content_version = 0_u64;
-    let mut session = Session::new(target.clone(), PayloadSigning::Unsigned).with_timeout(WRITE_PROBE_TIMEOUT);
+    let mut session = account.session().with_timeout(WRITE_PROBE_TIMEOUT);
 
     loop {
         content_version += 1;
-        let put = PutRequest::with_generated_content(bucket, "probe", content_version, 64);
+        let put = PutRequest::with_generated_content(&account.bucket, "probe", content_version, 64);
         let is_acknowledged = matches!(session.put(&put).await, Outcome::Ok(_));
         let now = clock::now();
         if is_acknowledged {
-            longest_gap = longest_gap.max(now - last_ack_at);
-            last_ack_at = now;
+            acks.record(now);
         }
 
-        let current_gap = now - last_ack_at;
-        if (now >= end && is_acknowledged) || now >= deadline {
-            return longest_gap.max(current_gap);
+        if (now >= started_at + duration && is_acknowledged) || now >= started_at + WRITE_PROBE_DURATION_MAX {
+            return acks.longest_pause(now);
         }
         tokio::time::sleep(WRITE_PROBE_INTERVAL).await;
     }
@@ -194,14 +162,11 @@ pub async fn slow_disk(run: &mut CertificationRun<'_>, trace: &mut PhaseTrace) -
         .into_iter()
         .chain([LoadPhase::new("slow_disk", run.phase_duration(Phase::SlowDisk), scale)])
         .collect();
-    let started_ms = run.elapsed_ms();
-    let progress_display = &mut run.progress_display;
-    let result = run.main.run(&load_phases, |progress| progress_display.print_tick(progress)).await;
+    let result = run.run_load(trace, &run.main, &load_phases).await;
     run.tested_cell.inject_fault(&slow_node, &Fault::ClearAll).await?;
     run.record_event(trace, format!("node {} flushes as before", slow_node.id));
 
     let report = result?;
-    trace.add_report(&report, started_ms, |_| true);
     trace.stats = criteria::stats_of_group(report.phases.last().context("a stretch was asked for")?, TENANTS_GROUP);
     if let [handover_result, _] = report.phases.as_slice() {
         trace.stats.insert("failed_in_takeover".into(), criteria::failed_requests(handover_result));
@@ -210,8 +175,4 @@ pub async fn slow_disk(run: &mut CertificationRun<'_>, trace: &mut PhaseTrace) -
     run.require_latency_objectives(trace, run.tested_cell.blueprint.certification.degraded_latency_percent);
     require_no_wrong_responses(trace, &report);
     Ok(())
-}
-
-fn elapsed_ms_at(run: &CertificationRun<'_>, moment: Instant) -> u64 {
-    u64::try_from(moment.saturating_duration_since(run.started_at).as_millis()).unwrap_or(u64::MAX)
 }

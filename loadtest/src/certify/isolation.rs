@@ -39,8 +39,7 @@ pub async fn run(run: &mut CertificationRun<'_>, trace: &mut PhaseTrace) -> anyh
     let load_phases =
         [LoadPhase::new("alone", duration, 1.0).only_group(QUIET_GROUP), LoadPhase::new("beside", duration, 1.0)];
     let started_ms = run.elapsed_ms();
-    let report = engine.run(&load_phases, |progress| run.progress_display.print_tick(progress)).await?;
-    trace.add_report(&report, started_ms, |_| true);
+    let report = run.run_load(trace, &engine, &load_phases).await?;
 
     let noise_started_ms = started_ms + u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
     trace.events.push(super::trace::TraceEvent {
@@ -86,11 +85,7 @@ async fn overload_without_limit(
     let (engine, _) = prepare_engine(run.tested_cell, workload, &run.schedule, 5).await?;
     run.record_event(trace, format!("an account without a limit sends {per_second:.0} requests/s"));
 
-    let started_ms = run.elapsed_ms();
-    let report = engine
-        .run(&[LoadPhase::new("crowded", duration, 1.0)], |progress| run.progress_display.print_tick(progress))
-        .await?;
-    trace.add_report(&report, started_ms, |_| true);
+    let report = run.run_load(trace, &engine, &[LoadPhase::new("crowded", duration, 1.0)]).await?;
 
     let quiet_stats = criteria::stats_of_group(report.phases.first().context("a run has its stretch")?, QUIET_GROUP);
     trace.criteria.extend(quiet_account_criteria(&quiet_stats, duration.as_secs_f64()));

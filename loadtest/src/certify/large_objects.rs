@@ -2,7 +2,7 @@
 
 use super::cell_under_test::{CellUnderTest, Node};
 use crate::{
-    client::{PayloadSigning, RawRequest, Session},
+    client::{RawRequest, Session},
     clock,
     closed_loop::{LoadWorker, OperationResult, RunTiming, WindowStats, run_closed_loop},
     limits::{AVAILABILITY_TIMEOUT, FILL_AND_VERIFY_CONNECTIONS, POLL_INTERVAL, RESPONSE_BYTES_MAX},
@@ -118,7 +118,7 @@ impl LargeObjects {
     pub async fn read_at_full_speed(&self, nodes: &[Node], client_count: usize, window: Duration) -> WindowStats {
         let reader = |node: &Node| Reader { objects: self.clone(), session: self.new_session(node) };
         let readers = nodes.iter().cycle().take(client_count).map(reader).collect();
-        run_closed_loop(readers, RunTiming { ramp_up: window / 4, measuring_window: window }, || ()).await
+        run_closed_loop(readers, RunTiming::with_ramp_up(window), || ()).await
     }
 
     /// Reads every object through `nodes`, and verifies its content.
@@ -161,7 +161,7 @@ impl LargeObjects {
     }
 
     fn new_session(&self, node: &Node) -> Session {
-        Session::new(Arc::new(self.account.target.with_address(node.s3_address)), PayloadSigning::Unsigned)
+        self.account.with_address(node.s3_address).session()
     }
 
     fn content(&self, key: &str) -> ObjectContent {

@@ -4,21 +4,20 @@
 //! [`super::capacity`] fills the cell with simulated usage to test which requests a full cell rejects. Simulated usage
 //! stores no data, so it cannot show how real objects affect performance.
 
-use super::{
-    cell_under_test::TestAccount, criteria, load_phases::TENANTS_GROUP, run::CertificationRun, trace::PhaseTrace,
-};
+use super::{criteria, load_phases::TENANTS_GROUP, run::CertificationRun, trace::PhaseTrace};
 use crate::{
-    client::{ListQuery, Outcome, PayloadSigning, Session},
+    client::{ListQuery, Outcome},
     clock,
     closed_loop::{join_tasks, spawn_for_each},
     limits::CELL_FILL_CONNECTIONS,
-    load::LoadReport,
+    load::{LoadAccount, LoadReport},
     workload::ObjectContent,
 };
 use anyhow::Context as _;
 use bulkhead_api::certificate::Threshold;
 use bulkhead_model::{api::cell::CellUsage, blueprint::Capacity, certification::Phase};
-use std::time::{Duration, Instant};
+use parking_lot::Mutex;
+use std::{sync::Arc, time::Duration};
 
 /// The object size. It is small enough for objects to be stored inline in the index, of which every node holds a
 /// complete copy.
@@ -30,36 +29,27 @@ const SAMPLE_OBJECTS: u64 = 1_000;
 /// The minimum write rate at the end of the fill, as a percentage of the rate at its start.
 const FINAL_RATE_PERCENT_MIN: u64 = 50;
 
-/// The number of objects written, and the write rate over time.
-struct FillResult {
-    objects: u64,
-    /// Writes in each second.
-    writes_per_second: Vec<u64>,
-}
-
 /// Writes objects until the blueprint's capacity or the time limit is reached. Then lists them, reads a sample, and
 /// runs the load that the blueprint declares on the full cell.
 pub async fn run(run: &mut CertificationRun<'_>, trace: &mut PhaseTrace) -> anyhow::Result<()> {
     let time_limit = run.fill_time_limit;
-    let account = run.tested_cell.create_account("filling").await?;
+    let account = run.tested_cell.create_account("filling").await?.to_load_account();
     let usage = run.tested_cell.leader().await?.admin_client.status().await?.usage;
     let target_objects = objects_that_fit(&run.tested_cell.blueprint.capacity, &usage);
     run.record_event(trace, format!("writing {target_objects} real objects, for at most {} s", time_limit.as_secs()));
 
-    let fill_result = fill(&account, target_objects, time_limit).await?;
-    run.record_event(
-        trace,
-        format!("{} objects written in {} s", fill_result.objects, fill_result.writes_per_second.len()),
-    );
-    let (listed_count, wrong_objects) = list_and_verify_sample(&account, fill_result.objects).await?;
+    let writes_per_second = fill(&account, target_objects, time_limit).await?;
+    let objects: u64 = writes_per_second.iter().sum();
+    run.record_event(trace, format!("{objects} objects written in {} s", writes_per_second.len()));
+    let (listed_count, wrong_objects) = list_and_verify_sample(&account, objects).await?;
 
     let report: LoadReport = run.run_main_load(trace, run.declared_rate(), run.phase_duration(Phase::CellFull)).await?;
     trace.stats.extend(criteria::stats_of_group(report.phases.first().context("a load has a phase")?, TENANTS_GROUP));
-    let (first_rate, last_rate) = first_and_last_rates(&fill_result.writes_per_second);
+    let (first_rate, last_rate) = first_and_last_rates(&writes_per_second);
     for (name, value) in [
-        ("real_objects", fill_result.objects),
+        ("real_objects", objects),
         ("real_objects_wanted", target_objects),
-        ("filling_ms", fill_result.writes_per_second.len() as u64 * 1_000),
+        ("filling_ms", writes_per_second.len() as u64 * 1_000),
         ("filling_limit_ms", time_limit.as_millis() as u64),
         ("first_writes_per_second", first_rate),
     ] {
@@ -68,7 +58,7 @@ pub async fn run(run: &mut CertificationRun<'_>, trace: &mut PhaseTrace) -> anyh
 
     for (name, value, threshold) in [
         ("last_writes_per_second", last_rate, Threshold::AtLeast(first_rate * FINAL_RATE_PERCENT_MIN / 100)),
-        ("real_objects_listed", listed_count, Threshold::AtLeast(fill_result.objects)),
+        ("real_objects_listed", listed_count, Threshold::AtLeast(objects)),
         ("real_objects_wrong", wrong_objects, Threshold::AtMost(0)),
     ] {
         trace.add_stat_and_criterion(name, value, threshold);
@@ -86,48 +76,30 @@ fn objects_that_fit(capacity: &Capacity, usage: &CellUsage) -> u64 {
     objects.min(bytes / OBJECT_BYTES) * FILL_PERCENT / 100
 }
 
-async fn fill(account: &TestAccount, target_objects: u64, time_limit: Duration) -> anyhow::Result<FillResult> {
+/// Returns the number of writes in each second.
+async fn fill(account: &LoadAccount, target_objects: u64, time_limit: Duration) -> anyhow::Result<Vec<u64>> {
     let started_at = clock::now();
-    let new_writer = |_| Writer {
-        session: Session::new(account.target.clone(), PayloadSigning::Unsigned),
-        bucket: account.bucket.clone(),
-        started_at,
-        writes_per_second: Vec::new(),
-    };
-    let writers: Vec<Writer> = (0..CELL_FILL_CONNECTIONS).map(new_writer).collect();
+    let writes_per_second = Arc::new(Mutex::new(Vec::<u64>::new()));
+    let new_writer = |_| (account.session(), account.bucket.clone(), writes_per_second.clone());
+    let writers = (0..CELL_FILL_CONNECTIONS).map(new_writer).collect();
     let object_numbers = (0..target_objects).take_while(move |_| clock::now() - started_at < time_limit);
-    let tasks = spawn_for_each(writers, object_numbers, |writer, number| Box::pin(writer.write(number)));
 
-    let mut fill_result = FillResult { objects: 0, writes_per_second: Vec::new() };
-    for writer in join_tasks(tasks).await? {
-        for (second, count) in writer.writes_per_second.into_iter().enumerate() {
-            fill_result.writes_per_second.resize(fill_result.writes_per_second.len().max(second + 1), 0);
-            fill_result.writes_per_second[second] += count;
-            fill_result.objects += count;
-        }
-    }
+    let tasks = spawn_for_each(writers, object_numbers, move |(session, bucket, writes_per_second), number| {
+        Box::pin(async move {
+            let (key, content) = key_and_content(number);
+            session.ensure_object(bucket, &key, 1, content).await.require_ok(&format!("writing {key}"))?;
 
-    Ok(fill_result)
-}
+            // The clock is read under the lock, so the list only grows.
+            let mut counts = writes_per_second.lock();
+            let second = (clock::now() - started_at).as_secs() as usize;
+            counts.resize(second + 1, 0);
+            counts[second] += 1;
+            anyhow::Ok(())
+        })
+    });
 
-/// A connection that fills the cell.
-struct Writer {
-    session: Session,
-    bucket: String,
-    started_at: Instant,
-    writes_per_second: Vec<u64>,
-}
-
-impl Writer {
-    async fn write(&mut self, number: u64) -> anyhow::Result<()> {
-        let (key, content) = key_and_content(number);
-        self.session.ensure_object(&self.bucket, &key, 1, content).await.require_ok(&format!("writing {key}"))?;
-
-        let second = (clock::now() - self.started_at).as_secs() as usize;
-        self.writes_per_second.resize(self.writes_per_second.len().max(second + 1), 0);
-        self.writes_per_second[second] += 1;
-        Ok(())
-    }
+    join_tasks(tasks).await?;
+    Ok(writes_per_second.lock().clone())
 }
 
 /// A multiplicative hash constant. It scatters consecutive numbers over the key space, as if the keys came from many
@@ -141,8 +113,8 @@ fn key_and_content(number: u64) -> (String, ObjectContent) {
 }
 
 /// Returns the number of listed objects, and the number of missing or corrupt objects in an evenly spread sample.
-async fn list_and_verify_sample(account: &TestAccount, object_count: u64) -> anyhow::Result<(u64, u64)> {
-    let mut session = Session::new(account.target.clone(), PayloadSigning::Unsigned);
+async fn list_and_verify_sample(account: &LoadAccount, object_count: u64) -> anyhow::Result<(u64, u64)> {
+    let mut session = account.session();
     let query = ListQuery { bucket: &account.bucket, ..ListQuery::default() };
     let mut listed_count = 0;
     let mut continuation_token = None;

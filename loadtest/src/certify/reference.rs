@@ -7,19 +7,20 @@
 
 use super::{PhaseTrace, cell_under_test::CellUnderTest};
 use crate::{
-    compare::{self, BenchmarkCase, ComparedService, WindowOptions},
+    certificates::read_certificate,
+    compare::{self, BenchmarkCase, ComparedService, Operation, WindowOptions},
     resource_meter::ResourceMeter,
 };
 use anyhow::Context as _;
-use bulkhead_api::certificate::{Certificate, TOLERANCE_METRICS, Threshold};
+use bulkhead_api::certificate::{TOLERANCE_METRICS, Threshold};
 use bulkhead_model::certification::{CertificationProfile, Phase};
 use std::{path::Path, time::Duration};
 
 /// The loads that are measured on both cells, each with the prefix of its stats. They use small objects, and enough
 /// clients to saturate a cell.
 const CASES: [(BenchmarkCase, &str); 2] = [
-    (BenchmarkCase::Put { bytes: 4 << 10, clients: 16 }, "reference_put"),
-    (BenchmarkCase::Get { bytes: 4 << 10, clients: 16 }, "reference_get"),
+    (BenchmarkCase::new(Operation::Put, 4 << 10, 16), "reference_put"),
+    (BenchmarkCase::new(Operation::Get, 4 << 10, 16), "reference_get"),
 ];
 
 /// Adds criteria that compare each measurement in [`TOLERANCE_METRICS`] with the reference certificate.
@@ -31,40 +32,22 @@ pub fn compare_with_certificate(
     tested_cell: &CellUnderTest,
     phases: &mut [PhaseTrace],
 ) -> anyhow::Result<()> {
-    let bytes = std::fs::read(file).with_context(|| format!("reading {}", file.display()))?;
-    let reference = Certificate::parse(&bytes).with_context(|| format!("{}", file.display()))?.statement;
+    let reference = read_certificate(file)?.statement;
     let hash = tested_cell.blueprint.hash();
     anyhow::ensure!(reference.blueprint_hash == hash, "the reference has blueprint {}", reference.blueprint_hash);
 
     let tolerance_percent = tested_cell.blueprint.certification.tolerance_percent;
     for (phase, stat_name) in TOLERANCE_METRICS {
         let Some(reference_value) = reference.measurement(phase, stat_name) else { continue };
-        require_within_tolerance(
-            phases,
-            phase,
-            &format!("{stat_name} beside the reference"),
-            stat_name,
-            reference_value,
-            tolerance_percent,
-        );
+        let Some(trace) = phases.iter_mut().find(|trace| trace.phase == phase) else { continue };
+        let name = format!("{stat_name} beside the reference");
+        let measured = trace.stats.get(stat_name).copied().unwrap_or(0);
+        let tolerance = reference_value * tolerance_percent / 100;
+        trace.add_criterion(&name, measured, Threshold::AtLeast(reference_value.saturating_sub(tolerance)));
+        trace.add_criterion(&name, measured, Threshold::AtMost(reference_value.saturating_add(tolerance)));
     }
 
     Ok(())
-}
-
-fn require_within_tolerance(
-    phases: &mut [PhaseTrace],
-    phase: Phase,
-    criterion_name: &str,
-    stat_name: &str,
-    reference_value: u64,
-    tolerance_percent: u64,
-) {
-    let Some(trace) = phases.iter_mut().find(|trace| trace.phase == phase) else { return };
-    let measured = trace.stats.get(stat_name).copied().unwrap_or(0);
-    let tolerance = reference_value * tolerance_percent / 100;
-    trace.add_criterion(criterion_name, measured, Threshold::AtLeast(reference_value.saturating_sub(tolerance)));
-    trace.add_criterion(criterion_name, measured, Threshold::AtMost(reference_value.saturating_add(tolerance)));
 }
 
 /// Measures both cells alternately. Their rates must not differ by more than the blueprint's tolerance.
@@ -104,16 +87,14 @@ async fn measure_both(
         deletes_per_window: None,
     };
 
-    let [tested_account, reference_account] =
-        [tested_cell.create_account("compared").await?, reference_cell.create_account("compared").await?];
-    let compared_service = |cell: &CellUnderTest, account: &super::cell_under_test::TestAccount| ComparedService {
-        name: cell.cell.to_string(),
-        account: account.to_load_account(),
-        meter: ResourceMeter::for_pids(Vec::new(), None),
+    let compared_service = async |cell: &CellUnderTest| {
+        let account = cell.create_account("compared").await?.to_load_account();
+        let meter = ResourceMeter::for_pids(Vec::new(), None);
+        anyhow::Ok(ComparedService { name: cell.cell.to_string(), account, meter })
     };
 
-    let tested_service = compared_service(tested_cell, &tested_account);
-    let reference_service = compared_service(reference_cell, &reference_account);
+    let tested_service = compared_service(tested_cell).await?;
+    let reference_service = compared_service(reference_cell).await?;
     let tolerance_percent = tested_cell.blueprint.certification.tolerance_percent;
     for (case, stat_prefix) in CASES {
         let comparison = compare::compare(case, [&tested_service, &reference_service], window_options).await?;

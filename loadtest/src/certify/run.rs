@@ -58,10 +58,6 @@ impl<'a> CertificationRun<'a> {
         let started_at = clock::now();
         let workload = workloads::at_declared_capacity(&tested_cell.blueprint, &schedule);
         let (main_engine, _) = prepare_engine(tested_cell, workload, &schedule, seed).await?;
-        let max_sustained_rate = tested_cell.blueprint.capacity.requests_per_second() as f64;
-        let phases = Vec::new();
-        let fill_time_limit = Duration::ZERO;
-        let phase_engines = Vec::new();
 
         Ok(Self {
             tested_cell,
@@ -69,11 +65,11 @@ impl<'a> CertificationRun<'a> {
             schedule,
             started_at,
             progress_display,
-            phase_traces: phases,
+            phase_traces: Vec::new(),
             main: main_engine,
-            max_sustained_rate,
-            fill_time_limit,
-            phase_engines,
+            max_sustained_rate: tested_cell.blueprint.capacity.requests_per_second() as f64,
+            fill_time_limit: Duration::ZERO,
+            phase_engines: Vec::new(),
         })
     }
 
@@ -206,14 +202,24 @@ impl<'a> CertificationRun<'a> {
     /// # Errors
     /// Fails if a client panics.
     pub async fn run_main_load(
-        &mut self,
+        &self,
         trace: &mut PhaseTrace,
         per_second: f64,
         duration: Duration,
     ) -> anyhow::Result<LoadReport> {
         let load_phase = LoadPhase::new(trace.phase.name(), duration, self.scale_for_rate(per_second));
+        self.run_load(trace, &self.main, &[load_phase]).await
+    }
+
+    /// Runs the load of `engine`, shows its progress, and adds its report to `trace`.
+    pub async fn run_load(
+        &self,
+        trace: &mut PhaseTrace,
+        engine: &LoadEngine,
+        phases: &[LoadPhase],
+    ) -> anyhow::Result<LoadReport> {
         let started_ms = self.elapsed_ms();
-        let report = self.main.run(&[load_phase], |progress| self.progress_display.print_tick(progress)).await?;
+        let report = engine.run(phases, |progress| self.progress_display.print_tick(progress)).await?;
         trace.add_report(&report, started_ms, |_| true);
         Ok(report)
     }
@@ -276,14 +282,9 @@ pub async fn prepare_engine(
 /// Prepares the blueprint's declared load, for use outside a certification.
 pub async fn prepare_declared_load(tested_cell: &CellUnderTest) -> anyhow::Result<LoadEngine> {
     let schedule = tested_cell.blueprint.certification.phase_schedule(CertificationProfile::Quick);
-    Ok(prepare_engine(
-        tested_cell,
-        workloads::at_declared_capacity(&tested_cell.blueprint, schedule),
-        schedule,
-        super::SEED,
-    )
-    .await?
-    .0)
+    let workload = workloads::at_declared_capacity(&tested_cell.blueprint, schedule);
+    let (engine, _) = prepare_engine(tested_cell, workload, schedule, super::SEED).await?;
+    Ok(engine)
 }
 
 /// Adds the criterion that there was no wrong response, that is, none that a correct S3 service could not have sent.

@@ -22,13 +22,14 @@ pub enum Operation {
 
 /// A measurement that runs on both services.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum BenchmarkCase {
-    Put { bytes: u64, clients: usize },
-    Get { bytes: u64, clients: usize },
-    Head { bytes: u64, clients: usize },
-    Mixed { bytes: u64, clients: usize },
-    List { bytes: u64, key_count: u64, uses_delimiter: bool },
-    Delete { bytes: u64, clients: usize },
+pub struct BenchmarkCase {
+    pub operation: Operation,
+    /// The object size.
+    pub bytes: u64,
+    /// Concurrent clients.
+    pub clients: usize,
+    /// The number of keys that a listing has. It is 0 for other operations.
+    pub key_count: u64,
 }
 
 /// The command-line options that are combined into cases.
@@ -67,71 +68,54 @@ impl CaseMatrix {
     }
 
     fn cases_of(&self, operation: Operation) -> Vec<BenchmarkCase> {
-        let combine = |sizes: &[u64], case: fn(u64, usize) -> BenchmarkCase| -> Vec<BenchmarkCase> {
-            sizes.iter().flat_map(|bytes| self.clients.iter().map(move |clients| case(*bytes, *clients))).collect()
-        };
-        let smallest = self.sizes.iter().min().copied();
-
-        match operation {
-            Operation::Put => combine(&self.sizes, |bytes, clients| BenchmarkCase::Put { bytes, clients }),
-            Operation::Get => combine(&self.sizes, |bytes, clients| BenchmarkCase::Get { bytes, clients }),
-            Operation::Head => combine(smallest.as_slice(), |bytes, clients| BenchmarkCase::Head { bytes, clients }),
-            Operation::Mixed => combine(&[self.mixed_size], |bytes, clients| BenchmarkCase::Mixed { bytes, clients }),
-            Operation::Delete => {
-                combine(&[self.delete_size], |bytes, clients| BenchmarkCase::Delete { bytes, clients })
-            }
+        let sizes = match operation {
+            Operation::Put | Operation::Get => self.sizes.clone(),
+            Operation::Head => self.sizes.iter().min().copied().into_iter().collect(),
+            Operation::Mixed => vec![self.mixed_size],
+            Operation::Delete => vec![self.delete_size],
             Operation::List | Operation::Prefixes => {
-                let uses_delimiter = operation == Operation::Prefixes;
-                let case = |key_count| BenchmarkCase::List { bytes: self.list_size, key_count, uses_delimiter };
-                self.list_keys.iter().copied().map(case).collect()
+                let case = |key_count| BenchmarkCase { operation, bytes: self.list_size, clients: 1, key_count };
+                return self.list_keys.iter().copied().map(case).collect();
             }
-        }
+        };
+
+        let cases_of_size = |bytes| self.clients.iter().map(move |count| BenchmarkCase::new(operation, bytes, *count));
+        sizes.into_iter().flat_map(cases_of_size).collect()
     }
 }
 
 impl BenchmarkCase {
-    /// Concurrent clients.
-    pub fn clients(self) -> usize {
-        match self {
-            Self::Put { clients, .. }
-            | Self::Get { clients, .. }
-            | Self::Head { clients, .. }
-            | Self::Mixed { clients, .. }
-            | Self::Delete { clients, .. } => clients,
-            Self::List { .. } => 1,
-        }
+    /// A case that is not a listing.
+    pub const fn new(operation: Operation, bytes: u64, clients: usize) -> Self {
+        Self { operation, bytes, clients, key_count: 0 }
     }
 
     /// The unit that is counted per second.
     pub fn unit(self) -> &'static str {
-        match self {
-            Self::List { uses_delimiter: false, .. } => "keys",
-            Self::List { uses_delimiter: true, .. } => "prefixes",
-            Self::Put { .. } | Self::Get { .. } | Self::Head { .. } | Self::Mixed { .. } | Self::Delete { .. } => {
-                "requests"
-            }
+        match self.operation {
+            Operation::List => "keys",
+            Operation::Prefixes => "prefixes",
+            Operation::Put | Operation::Get | Operation::Head | Operation::Mixed | Operation::Delete => "requests",
         }
     }
 
     /// Object size, for byte rates; `None` if a byte rate would be meaningless.
     pub fn object_bytes(self) -> Option<u64> {
-        match self {
-            Self::Put { bytes, .. } | Self::Get { bytes, .. } => Some(bytes),
-            Self::Head { .. } | Self::Mixed { .. } | Self::List { .. } | Self::Delete { .. } => None,
-        }
+        matches!(self.operation, Operation::Put | Operation::Get).then_some(self.bytes)
     }
 }
 
 impl fmt::Display for BenchmarkCase {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let text = match self {
-            Self::Put { bytes, clients } => format!("PUT {} x{clients}", format_size(*bytes)),
-            Self::Get { bytes, clients } => format!("GET {} x{clients}", format_size(*bytes)),
-            Self::Head { clients, .. } => format!("HEAD x{clients}"),
-            Self::Mixed { bytes, clients } => format!("mixed {} x{clients}", format_size(*bytes)),
-            Self::List { key_count, uses_delimiter: false, .. } => format!("LIST of {key_count}"),
-            Self::List { key_count, uses_delimiter: true, .. } => format!("LIST / of {key_count}"),
-            Self::Delete { clients, .. } => format!("DELETE x{clients}"),
+        let Self { operation, bytes, clients, key_count } = *self;
+        let text = match operation {
+            Operation::Put => format!("PUT {} x{clients}", format_size(bytes)),
+            Operation::Get => format!("GET {} x{clients}", format_size(bytes)),
+            Operation::Head => format!("HEAD x{clients}"),
+            Operation::Mixed => format!("mixed {} x{clients}", format_size(bytes)),
+            Operation::List => format!("LIST of {key_count}"),
+            Operation::Prefixes => format!("LIST / of {key_count}"),
+            Operation::Delete => format!("DELETE x{clients}"),
         };
 
         f.pad(&text)

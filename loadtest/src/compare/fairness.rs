@@ -8,7 +8,7 @@
 
 use super::{
     ComparedService, WindowOptions,
-    case::BenchmarkCase,
+    case::{BenchmarkCase, Operation},
     requests::request,
     run::{prepare, run_clients},
 };
@@ -23,7 +23,7 @@ use serde::Serialize;
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use tokio::sync::oneshot;
 
-const QUIET_CASE: BenchmarkCase = BenchmarkCase::Mixed { bytes: 64 << 10, clients: 1 };
+const QUIET_CASE: BenchmarkCase = BenchmarkCase::new(Operation::Mixed, 64 << 10, 1);
 /// The time between two requests of the quiet account: 100 requests per second.
 const QUIET_REQUEST_INTERVAL: Duration = Duration::from_millis(10);
 
@@ -231,7 +231,7 @@ mod tests {
         let success = OperationResult { bytes: 0, error: None };
         let refusal = OperationResult { bytes: 0, error: Some("503 SlowDown".to_owned()) };
         let latency = Duration::from_millis(1);
-        let load = BenchmarkCase::Put { bytes: 1, clients: 1 };
+        let load = BenchmarkCase::new(Operation::Put, 1, 1);
         let options = WindowOptions { duration: latency, rounds: 1, pause: latency, deletes_per_window: None };
 
         let mut samples = Samples::default();

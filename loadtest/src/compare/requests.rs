@@ -1,6 +1,6 @@
 //! The keys and requests of each case of a comparison. This module does no I/O.
 
-use super::case::BenchmarkCase;
+use super::case::{BenchmarkCase, Operation};
 use crate::load::Request;
 
 /// The maximum number of objects of each size that are read. `READ_BYTES_MAX` limits their total size.
@@ -36,27 +36,27 @@ pub fn key_to_delete(number: u64) -> String {
 
 /// Returns the request with this number for one client of a case.
 pub fn request(case: BenchmarkCase, client: u64, number: u64) -> Request {
+    let BenchmarkCase { operation, bytes, key_count, .. } = case;
     // All clients read the same set of keys, but each starts at a different one.
-    let read_key = |bytes| key_to_read(bytes, (client * 37 + number) % read_key_count(bytes));
-    let write_key = |bytes: u64| {
+    let read_key = || key_to_read(bytes, (client * 37 + number) % read_key_count(bytes));
+    let write_key = || {
         let key_count = (WRITE_BYTES_MAX / bytes.max(1)).clamp(KEYS_MIN, WRITE_KEYS_MAX);
         format!("write/{bytes}/{client}/{}", number % key_count)
     };
 
-    match case {
-        BenchmarkCase::Put { bytes, .. } => Request::Put { key: write_key(bytes), bytes },
-        BenchmarkCase::Get { bytes, .. } => Request::Get { key: read_key(bytes), bytes },
-        BenchmarkCase::Head { bytes, .. } => Request::Head { key: read_key(bytes) },
+    match operation {
+        Operation::Put => Request::Put { key: write_key(), bytes },
+        Operation::Get => Request::Get { key: read_key(), bytes },
+        Operation::Head => Request::Head { key: read_key() },
         // A fixed cycle of 100 requests gives every window the same mix.
-        BenchmarkCase::Mixed { bytes, .. } => match (number * 37 + client * 11) % 100 {
-            0..45 => Request::Get { key: read_key(bytes), bytes },
-            45..75 => Request::Head { key: read_key(bytes) },
-            75..90 => Request::Put { key: write_key(bytes), bytes },
-            _ => Request::Delete { key: write_key(bytes) },
+        Operation::Mixed => match (number * 37 + client * 11) % 100 {
+            0..45 => Request::Get { key: read_key(), bytes },
+            45..75 => Request::Head { key: read_key() },
+            75..90 => Request::Put { key: write_key(), bytes },
+            _ => Request::Delete { key: write_key() },
         },
-        BenchmarkCase::List { key_count, uses_delimiter, .. } => {
-            Request::ListNextPage { prefix: format!("list-{key_count}/"), delimiter: uses_delimiter.then_some("/") }
-        }
-        BenchmarkCase::Delete { .. } => Request::Delete { key: key_to_delete(number) },
+        Operation::List => Request::ListNextPage { prefix: format!("list-{key_count}/"), delimiter: None },
+        Operation::Prefixes => Request::ListNextPage { prefix: format!("list-{key_count}/"), delimiter: Some("/") },
+        Operation::Delete => Request::Delete { key: key_to_delete(number) },
     }
 }

@@ -1,7 +1,7 @@
 //! Measures one case of a comparison, such as PUTs of one size, in time windows that alternate between two S3 services,
 //! A and B.
 
-use super::{ComparedService, WindowOptions, case::BenchmarkCase, requests, stats::RateRatio};
+use super::{ComparedService, Operation, WindowOptions, case::BenchmarkCase, requests, stats::RateRatio};
 use crate::{
     clock,
     closed_loop::{RunTiming, WindowStats, join_tasks, spawn_for_each},
@@ -86,14 +86,15 @@ pub async fn compare(
 /// # Errors
 /// Fails if an object cannot be written.
 pub async fn prepare(case: BenchmarkCase, service: &ComparedService) -> anyhow::Result<()> {
-    let (bytes, key_count, key_for_number): (u64, u64, Box<dyn Fn(u64) -> String + Send>) = match case {
-        BenchmarkCase::Get { bytes, .. } | BenchmarkCase::Head { bytes, .. } | BenchmarkCase::Mixed { bytes, .. } => {
-            (bytes, requests::read_key_count(bytes), Box::new(move |number| requests::key_to_read(bytes, number)))
+    let BenchmarkCase { operation, bytes, key_count, .. } = case;
+    let (key_count, key_for_number): (u64, Box<dyn Fn(u64) -> String + Send>) = match operation {
+        Operation::Get | Operation::Head | Operation::Mixed => {
+            (requests::read_key_count(bytes), Box::new(move |number| requests::key_to_read(bytes, number)))
         }
-        BenchmarkCase::List { bytes, key_count, .. } => {
-            (bytes, key_count, Box::new(move |number| requests::listed_key(key_count, number)))
+        Operation::List | Operation::Prefixes => {
+            (key_count, Box::new(move |number| requests::listed_key(key_count, number)))
         }
-        BenchmarkCase::Put { .. } | BenchmarkCase::Delete { .. } => return Ok(()),
+        Operation::Put | Operation::Delete => return Ok(()),
     };
 
     if service.account.client().has_object(key_for_number(key_count - 1)).await {
@@ -112,8 +113,8 @@ pub fn measure_window(
     window_options: WindowOptions,
 ) -> LocalBoxFuture<'_, anyhow::Result<WindowResult>> {
     Box::pin(async move {
-        let (stats, cost) = if let BenchmarkCase::Delete { bytes, clients } = case {
-            measure_deletes(service, bytes, clients, window_options).await?
+        let (stats, cost) = if case.operation == Operation::Delete {
+            measure_deletes(service, case, window_options).await?
         } else {
             run_clients(case, service, window_options.timing()).await
         };
@@ -148,16 +149,15 @@ pub(super) async fn run_clients(
 /// all nodes in turn, so that the result does not depend on which node it has got.
 fn new_clients(case: BenchmarkCase, service: &ComparedService) -> impl Iterator<Item = BucketClient> {
     let node_count = service.account.target.address_count();
-    let nodes_per_client = if case.clients() < node_count { node_count } else { 1 };
-    (0..case.clients()).map(move |index| service.account.client_for_addresses(index..index + nodes_per_client))
+    let nodes_per_client = if case.clients < node_count { node_count } else { 1 };
+    (0..case.clients).map(move |index| service.account.client_for_addresses(index..index + nodes_per_client))
 }
 
 /// Writes and deletes batches of keys until the deletions have taken the window's duration, or deletes one batch of
 /// the requested size. Writing is not measured. The returned cost is that of the largest batch.
 async fn measure_deletes(
     service: &ComparedService,
-    bytes: u64,
-    clients: usize,
+    case: BenchmarkCase,
     window_options: WindowOptions,
 ) -> anyhow::Result<(WindowStats, ResourceCost)> {
     let mut key_count = window_options.deletes_per_window.unwrap_or(COMPARE_FIRST_DELETE_BATCH_KEYS);
@@ -166,9 +166,9 @@ async fn measure_deletes(
     let mut largest_key_count = 0;
 
     loop {
-        service.account.populate(0..key_count, bytes, COMPARE_FILL_CONNECTIONS, requests::key_to_delete).await?;
+        service.account.populate(0..key_count, case.bytes, COMPARE_FILL_CONNECTIONS, requests::key_to_delete).await?;
         let before = service.meter.read();
-        let batch = delete_batch(service, BenchmarkCase::Delete { bytes, clients }, key_count).await?;
+        let batch = delete_batch(service, case, key_count).await?;
         if key_count >= largest_key_count {
             largest_key_count = key_count;
             cost = service.meter.read().cost_since(&before, &batch);

@@ -1,4 +1,4 @@
-//! Renders line plots as SVG, with bands, markers and a limit line. This module does no I/O.
+//! Renders line plots as SVG, with bands and markers. This module does no I/O.
 
 use crate::limits::PLOT_POINTS_MAX;
 use std::fmt::Write as _;
@@ -35,6 +35,7 @@ pub struct Series<'a> {
 }
 
 /// A shaded, named range of the horizontal axis.
+#[derive(Clone)]
 pub struct Band {
     pub from: f64,
     pub to: f64,
@@ -42,6 +43,7 @@ pub struct Band {
 }
 
 /// A marked position on the horizontal axis.
+#[derive(Clone)]
 pub struct Marker {
     pub position: f64,
     pub label: String,
@@ -55,8 +57,6 @@ pub struct Plot<'a> {
     pub series: Vec<Series<'a>>,
     pub bands: Vec<Band>,
     pub markers: Vec<Marker>,
-    /// A horizontal line with its label, such as an objective.
-    pub limit_line: Option<(f64, String)>,
     /// Uses a logarithmic vertical axis.
     pub is_logarithmic: bool,
 }
@@ -118,7 +118,6 @@ impl Plot<'_> {
 
         self.draw_bands(&mut svg, &axis_mapping);
         self.draw_axes(&mut svg, &axis_mapping);
-        self.draw_limit(&mut svg, &axis_mapping);
         for series in &self.series {
             draw_series(&mut svg, &axis_mapping, series);
         }
@@ -133,13 +132,12 @@ impl Plot<'_> {
         let points = || self.series.iter().flat_map(|series| series.points.iter());
         let min_of = |coordinate: fn(&(f64, f64)) -> f64| points().map(coordinate).fold(f64::INFINITY, f64::min);
         let max_of = |coordinate: fn(&(f64, f64)) -> f64| points().map(coordinate).fold(f64::NEG_INFINITY, f64::max);
-        let limit = self.limit_line.as_ref().map_or(f64::NEG_INFINITY, |(limit, _)| *limit);
         let (from, to) = self
             .bands
             .iter()
             .fold((min_of(|p| p.0), max_of(|p| p.0)), |(from, to), band| (from.min(band.from), to.max(band.to)));
 
-        let top = max_of(|p| p.1).max(limit);
+        let top = max_of(|p| p.1);
         let y = if self.is_logarithmic {
             let bottom = points().map(|p| p.1).filter(|y| *y > 0.0).fold(f64::INFINITY, f64::min);
             let bottom = if bottom.is_finite() { bottom } else { 1.0 };
@@ -224,22 +222,6 @@ impl Plot<'_> {
                 WIDTH - MARGIN_RIGHT,
                 bottom + 30.0,
                 escape(self.x_unit)
-            ),
-        );
-    }
-
-    fn draw_limit(&self, svg: &mut String, axis_mapping: &AxisMapping) {
-        let Some((limit, label)) = &self.limit_line else { return };
-        let y = axis_mapping.y_to_pixels(*limit);
-        append(
-            svg,
-            format_args!(
-                "<line x1=\"{MARGIN_LEFT}\" x2=\"{:.1}\" y1=\"{y:.1}\" y2=\"{y:.1}\" class=\"limit\"/>\n\
-                 <text x=\"{:.1}\" y=\"{:.1}\" class=\"limit end\">{}</text>\n",
-                WIDTH - MARGIN_RIGHT,
-                WIDTH - MARGIN_RIGHT - 4.0,
-                y - 4.0,
-                escape(label)
             ),
         );
     }
@@ -368,7 +350,6 @@ mod tests {
             }],
             bands: vec![Band { from: 0.0, to: 5.0, name: "hold".into() }],
             markers: vec![Marker { position: 2.0, label: "killed".into() }],
-            limit_line: Some((50.0, "objective".into())),
             is_logarithmic: false,
         }
     }
@@ -376,7 +357,7 @@ mod tests {
     #[test]
     fn points_are_within_axes_and_text_is_escaped() {
         let svg = plot(vec![(0.0, 0.0), (10.0, 100.0)]).to_inline_svg();
-        assert!(svg.contains("a &lt; b") && svg.contains("killed") && svg.contains("objective"));
+        assert!(svg.contains("a &lt; b") && svg.contains("killed"));
         assert!(svg.contains(&format!("M{MARGIN_LEFT:.1} {:.1}", 200.0 - MARGIN_BOTTOM)), "{svg}");
         assert!(!svg.contains("NaN") && !svg.contains("inf"));
         assert!(plot(Vec::new()).to_inline_svg().contains("nothing was measured"));

@@ -264,11 +264,6 @@ fn plots(phases: &[&PhaseTrace], bands: Vec<Band>, markers: Vec<Marker>) -> Stri
         points
     };
 
-    let clone_bands = |bands: &[Band]| -> Vec<Band> {
-        bands.iter().map(|band| Band { from: band.from, to: band.to, name: band.name.clone() }).collect()
-    };
-    let latency_markers: Vec<Marker> =
-        markers.iter().map(|marker| Marker { position: marker.position, label: marker.label.clone() }).collect();
     let max_connected_x_distance = max_connected_seconds(phases);
     let series =
         |name, class, points| Series { name, css_class: class, points, has_dots: false, max_connected_x_distance };
@@ -285,9 +280,8 @@ fn plots(phases: &[&PhaseTrace], bands: Vec<Band>, markers: Vec<Marker>) -> Stri
         x_unit: "seconds",
         height: 300.0,
         series: rates,
-        bands: clone_bands(&bands),
-        markers,
-        limit_line: None,
+        bands: bands.clone(),
+        markers: markers.clone(),
         is_logarithmic: false,
     };
 
@@ -300,8 +294,7 @@ fn plots(phases: &[&PhaseTrace], bands: Vec<Band>, markers: Vec<Marker>) -> Stri
             series("p99", "c", points_of(|tick| tick.p99_ms)),
         ],
         bands,
-        markers: latency_markers,
-        limit_line: None,
+        markers,
         is_logarithmic: true,
     };
 
@@ -342,8 +335,6 @@ fn ramp_section(phases: &[PhaseTrace]) -> String {
     let max_rate_marker = sustained_rates
         .last()
         .map(|rate| Marker { position: *rate, label: format!("the knee: {rate:.0} requests per second") });
-    let latency_marker =
-        max_rate_marker.as_ref().map(|marker| Marker { position: marker.position, label: marker.label.clone() });
 
     let plot = |title, series, markers: Option<Marker>, logarithmic| Plot {
         title,
@@ -352,18 +343,17 @@ fn ramp_section(phases: &[PhaseTrace]) -> String {
         series,
         bands: Vec::new(),
         markers: markers.into_iter().collect(),
-        limit_line: None,
         is_logarithmic: logarithmic,
     };
 
     let rates = plot(
         "Done per second",
         vec![series("offered", "b", offered, false), series("done", "a", succeeded, true)],
-        max_rate_marker,
+        max_rate_marker.clone(),
         false,
     );
 
-    let latency = plot("p99, ms", vec![series("p99", "c", p99, true)], latency_marker, true);
+    let latency = plot("p99, ms", vec![series("p99", "c", p99, true)], max_rate_marker, true);
     format!(
         "<h2>Knee</h2>\n<p class=\"soft\">The mark is the highest load within the \
          objectives.</p>\n<figure>{}</figure><figure>{}</figure>\n",

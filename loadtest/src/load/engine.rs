@@ -4,15 +4,15 @@
 use super::{
     account::LoadAccount,
     client::Client,
-    fill,
-    keys::KeyTracker,
     open_loop::StopOnDrop,
     recorder::{Recorder, RequestResult},
     results::{ClientStats, LoadReport, PhaseResult, TickResult},
     scheduler::{RequestQueue, ScheduleStats, Scheduler},
+    tracked_bucket::TrackedBucket,
+    verify::VerifyReport,
     workload::{AccountGroup, Workload},
 };
-use crate::{client::S3Target, clock, limits::REQUEST_TIMEOUT, machine};
+use crate::{client::S3Target, clock, limits::REQUEST_TIMEOUT, machine, oracle::WriteLedger};
 use anyhow::Context as _;
 use std::{
     collections::BTreeMap,
@@ -61,9 +61,7 @@ impl LoadPhase {
 pub(super) struct AccountState {
     pub group: Arc<AccountGroup>,
     group_index: usize,
-    pub target: Arc<S3Target>,
-    pub bucket: String,
-    pub keys: KeyTracker,
+    pub keys: Arc<TrackedBucket>,
 }
 
 /// A workload and its accounts. The state of the keys is kept from one run to the next.
@@ -93,11 +91,16 @@ impl LoadEngine {
         let mut accounts = accounts.into_iter();
         let mut account_states = Vec::new();
         for (group_index, group) in workload.groups.iter().cloned().map(Arc::new).enumerate() {
-            for LoadAccount { target, bucket } in accounts.by_ref().take(group.account_count as usize) {
-                let keys = KeyTracker::new(group.keys_per_account);
-                let account = Arc::new(AccountState { group: group.clone(), group_index, target, bucket, keys });
-                fill::fill(&account).await?;
-                account_states.push(account);
+            for account in accounts.by_ref().take(group.account_count as usize) {
+                let sizes = group.sizes.clone();
+                let keys = Arc::new(TrackedBucket {
+                    account,
+                    ledger: WriteLedger::new("", group.keys_per_account),
+                    content_for: Box::new(move |key, version| sizes.content_for(key, version)),
+                    allows_only_temporary_failures: false,
+                });
+                keys.fill().await?;
+                account_states.push(Arc::new(AccountState { group: group.clone(), group_index, keys }));
             }
         }
 
@@ -118,11 +121,10 @@ impl LoadEngine {
 
     /// The target of connection `number`, with its source address.
     fn connection_target(&self, account: &AccountState, number: u32) -> Arc<S3Target> {
+        let target = &account.keys.account.target;
         match self.connections_per_source {
-            Some(connections_per_source) => {
-                Arc::new(account.target.with_source_ip(source_address(number / connections_per_source.max(1))))
-            }
-            None => account.target.clone(),
+            Some(per_source) => Arc::new(target.with_source_ip(source_address(number / per_source.max(1)))),
+            None => target.clone(),
         }
     }
 
@@ -138,12 +140,19 @@ impl LoadEngine {
 
     /// Returns the number of keys that exist before the run begins, over all accounts.
     pub fn key_count(&self) -> u64 {
-        self.accounts.iter().map(|account| u64::from(account.keys.count())).sum()
+        self.accounts.iter().map(|account| u64::from(account.keys.ledger.key_count())).sum()
     }
 
-    /// The accounts with the state of their keys.
-    pub(super) fn accounts(&self) -> &[Arc<AccountState>] {
-        &self.accounts
+    /// Reads every key of every account. No key may be written at the same time.
+    ///
+    /// # Errors
+    /// Fails if a reader panics.
+    pub async fn verify(&self) -> anyhow::Result<VerifyReport> {
+        let mut report = VerifyReport::default();
+        for account in &self.accounts {
+            report.add(&account.keys.verify(LoadAccount::session).await?);
+        }
+        Ok(report)
     }
 
     /// Runs the phases one after the other. `on_tick` is called once per tick (the sampling interval, by default one
@@ -282,7 +291,7 @@ impl LoadEngine {
                 no_free_key_share: skipped_no_free_key as f64 / offered.max(1) as f64,
             },
             wrong_responses: recorders.iter().flat_map(|recorder| recorder.wrong_responses()).collect(),
-            uncertain_keys: self.accounts.iter().map(|account| account.keys.uncertain_count()).sum(),
+            uncertain_keys: self.accounts.iter().map(|account| account.keys.ledger.uncertain_count()).sum(),
         }
     }
 }

@@ -7,6 +7,8 @@
 //! requests of that second show it (no coordinated omission). Nothing is retried, every response is counted, and every
 //! byte that is read is compared with the data that was written.
 //!
+//! Requests go through a [`TrackedBucket`], which the clients of the fault drills use too.
+//!
 //! Loads that do not track the versions of their keys send each [`Request`] through a [`BucketClient`], either in a
 //! closed loop ([`RequestLoop`]) or at equal intervals ([`FixedRateLoad`]).
 
@@ -14,14 +16,13 @@ mod account;
 mod arrivals;
 mod client;
 mod engine;
-mod fill;
-mod keys;
 mod open_loop;
 mod progress;
 mod recorder;
 mod results;
 mod scheduler;
 mod sizes;
+mod tracked_bucket;
 mod verify;
 mod workload;
 
@@ -32,5 +33,6 @@ pub use open_loop::{FixedRateLoad, ScheduledResult, StopOnDrop};
 pub use progress::{ProgressDisplay, ProgressMode};
 pub use results::{ClientStats, GroupResult, LatencyQuantiles, LoadReport, PhaseResult, RequestStats, TickResult};
 pub use sizes::{ByteSize, SizeDistribution, choose_weighted};
+pub use tracked_bucket::{CheckedOutcome, TrackedBucket};
 pub use verify::VerifyReport;
 pub use workload::{AccountGroup, KeyPopularity, RequestKind, WeightedOperation, Workload, WorkloadError};

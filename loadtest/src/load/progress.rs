@@ -2,7 +2,10 @@
 
 use super::engine::Progress;
 use serde::Serialize;
-use std::io::{IsTerminal as _, Write as _};
+use std::{
+    cell::Cell,
+    io::{IsTerminal as _, Write as _},
+};
 
 /// The interval between progress lines in the plain style, in seconds.
 const PLAIN_INTERVAL_SECONDS: f64 = 5.0;
@@ -23,16 +26,9 @@ pub enum ProgressMode {
 
 /// Shows the progress of a load run on standard error.
 pub struct ProgressDisplay {
-    style: Style,
-    last_shown_seconds: Option<f64>,
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Style {
-    Terminal,
-    Plain,
-    Json,
-    Silent,
+    /// [`ProgressMode::Auto`] only if standard error is a terminal.
+    mode: ProgressMode,
+    last_shown_seconds: Cell<Option<f64>>,
 }
 
 /// One line of progress in the JSON style. `shed` counts requests that were rejected with `503 SlowDown`.
@@ -61,33 +57,28 @@ impl ProgressDisplay {
     }
 
     pub fn with_mode(mode: ProgressMode) -> Self {
-        let style = match mode {
-            ProgressMode::Auto if std::io::stderr().is_terminal() => Style::Terminal,
-            ProgressMode::Auto | ProgressMode::Plain => Style::Plain,
-            ProgressMode::Json => Style::Json,
-            ProgressMode::Silent => Style::Silent,
-        };
-        Self { style, last_shown_seconds: None }
+        let needs_plain_lines = mode == ProgressMode::Auto && !std::io::stderr().is_terminal();
+        Self { mode: if needs_plain_lines { ProgressMode::Plain } else { mode }, last_shown_seconds: Cell::new(None) }
     }
 
     /// Prints the stats of the last complete tick (sampling interval), unless the style or the time since the last line
     /// suppresses it.
-    pub fn print_tick(&mut self, progress: &Progress<'_>) {
+    pub fn print_tick(&self, progress: &Progress<'_>) {
         let elapsed_seconds = progress.elapsed.as_secs_f64();
         // `elapsed_seconds < last_shown_seconds` means that a new run has started.
-        let is_due = match self.style {
-            Style::Silent => false,
-            Style::Terminal | Style::Json => true,
-            Style::Plain => self.last_shown_seconds.is_none_or(|last_shown_seconds| {
+        let is_due = match self.mode {
+            ProgressMode::Silent => false,
+            ProgressMode::Auto | ProgressMode::Json => true,
+            ProgressMode::Plain => self.last_shown_seconds.get().is_none_or(|last_shown_seconds| {
                 elapsed_seconds >= last_shown_seconds + PLAIN_INTERVAL_SECONDS || elapsed_seconds < last_shown_seconds
             }),
         };
 
         let Some(last_tick) = progress.last_tick().filter(|_| is_due) else { return };
-        self.last_shown_seconds = Some(elapsed_seconds);
+        self.last_shown_seconds.set(Some(elapsed_seconds));
         let (phase, remaining) = progress.phase_and_remaining_time();
-        let line = match self.style {
-            Style::Json => json(&ProgressLine {
+        let line = match self.mode {
+            ProgressMode::Json => json(&ProgressLine {
                 at_seconds: elapsed_seconds,
                 phase,
                 done: last_tick.succeeded,
@@ -97,7 +88,7 @@ impl ProgressDisplay {
                 p99_ms: last_tick.p99_ms,
                 remaining_seconds: remaining.as_secs_f64(),
             }),
-            Style::Terminal | Style::Plain | Style::Silent => {
+            ProgressMode::Auto | ProgressMode::Plain | ProgressMode::Silent => {
                 let rate = |count: u64| count as f64 / progress.tick_duration().as_secs_f64();
                 format!(
                     "{elapsed_seconds:>6.1} s  {phase:<16} {:>8.0}/s done {:>6.0} shed {:>6.0} failed   p50 {:>8.2} \
@@ -112,22 +103,22 @@ impl ProgressDisplay {
             }
         };
 
-        self.write(&line, self.style == Style::Terminal);
+        self.write(&line, self.mode == ProgressMode::Auto);
     }
 
     /// Prints a line that is not overwritten.
     pub fn print_line(&self, text: &str) {
-        match self.style {
-            Style::Silent => {}
-            Style::Json => self.write(&json(&MessageLine { message: text.trim() }), false),
-            Style::Terminal => self.write(&format!("\r\x1b[K{text}\n"), true),
-            Style::Plain => self.write(text, false),
+        match self.mode {
+            ProgressMode::Silent => {}
+            ProgressMode::Json => self.write(&json(&MessageLine { message: text.trim() }), false),
+            ProgressMode::Auto => self.write(&format!("\r\x1b[K{text}\n"), true),
+            ProgressMode::Plain => self.write(text, false),
         }
     }
 
     /// Moves past the live status line on a terminal, so that later output does not overwrite it.
     pub fn finish(&self) {
-        if self.style == Style::Terminal {
+        if self.mode == ProgressMode::Auto {
             eprintln!();
         }
     }

@@ -51,12 +51,9 @@ impl SchedulePosition {
 
 #[derive(Default)]
 struct KindCounts {
-    bytes: u64,
+    /// The fields that depend on the latencies are set by [`Self::to_stats`].
+    stats: RequestStats,
     latency: LatencyHistogram,
-    shed: u64,
-    unsent: u64,
-    skipped_no_free_key: u64,
-    failed: BTreeMap<String, u64>,
 }
 
 struct TickCounts {
@@ -105,28 +102,28 @@ impl Recorder {
 
         match outcome {
             RequestResult::Success { bytes } => {
-                kind_counts.bytes += bytes;
+                kind_counts.stats.bytes += bytes;
                 tick_counts.bytes += bytes;
                 kind_counts.latency.record(latency);
                 tick_counts.latency.record(latency);
                 *completed.entry(schedule_position.completion_tick(latency)).or_default() += 1;
             }
             RequestResult::Shed => {
-                kind_counts.shed += 1;
+                kind_counts.stats.shed += 1;
                 tick_counts.shed += 1;
             }
             RequestResult::Unsent => {
-                kind_counts.unsent += 1;
+                kind_counts.stats.unsent += 1;
                 tick_counts.failed += 1;
             }
             // This is a limitation of the load test, not a failure of the service.
-            RequestResult::NoFreeKey => kind_counts.skipped_no_free_key += 1,
+            RequestResult::NoFreeKey => kind_counts.stats.skipped_no_free_key += 1,
             RequestResult::Failed(message) => {
-                *kind_counts.failed.entry(message).or_default() += 1;
+                *kind_counts.stats.failures.entry(message).or_default() += 1;
                 tick_counts.failed += 1;
             }
             RequestResult::WrongResponse(message) => {
-                *kind_counts.failed.entry("wrong answer".into()).or_default() += 1;
+                *kind_counts.stats.failures.entry("wrong answer".into()).or_default() += 1;
                 tick_counts.failed += 1;
                 let mut wrong_responses = self.wrong_responses.lock();
                 if wrong_responses.len() < REPORTED_VIOLATIONS_MAX {
@@ -144,31 +141,15 @@ impl Recorder {
     /// Returns the results of a phase that ran for `duration`.
     pub fn phase_result(&self, phase: usize, duration: Duration, offered: u64) -> GroupResult {
         let counts = self.counts.lock();
-        let mut total_latency = LatencyHistogram::default();
+        let mut total = KindCounts::default();
         let mut kinds = BTreeMap::new();
-        for ((_, kind), kind_counts) in
-            counts.by_phase_and_kind.iter().filter(|((phase_index, _), _)| *phase_index == phase)
-        {
-            total_latency.merge(&kind_counts.latency);
-            kinds.insert(*kind, to_request_stats(kind_counts, duration));
+        for ((_, kind), kind_counts) in counts.by_phase_and_kind.iter().filter(|((index, _), _)| *index == phase) {
+            total.add(kind_counts);
+            kinds.insert(*kind, kind_counts.to_stats(duration));
         }
 
-        let sum = |selector: fn(&RequestStats) -> u64| kinds.values().map(selector).sum::<u64>();
-        let mut failures = BTreeMap::new();
-        kinds.values().for_each(|kind| add_error_counts(&mut failures, &kind.failures));
-
-        let total = RequestStats {
-            succeeded: sum(|kind| kind.succeeded),
-            per_second: kinds.values().map(|kind| kind.per_second).sum(),
-            bytes: sum(|kind| kind.bytes),
-            shed: sum(|kind| kind.shed),
-            unsent: sum(|kind| kind.unsent),
-            skipped_no_free_key: sum(|kind| kind.skipped_no_free_key),
-            failures,
-            latency: LatencyQuantiles::from_histogram(&total_latency),
-        };
-
-        GroupResult { offered, total, kinds }
+        let per_second = kinds.values().map(|kind| kind.per_second).sum();
+        GroupResult { offered, total: RequestStats { per_second, ..total.to_stats(duration) }, kinds }
     }
 
     /// Adds this group's results for the ticks in `range` to `results_by_tick` and `latencies`, which accumulate the
@@ -201,17 +182,23 @@ impl Recorder {
     }
 }
 
-fn to_request_stats(kind_counts: &KindCounts, duration: Duration) -> RequestStats {
-    let latency = &kind_counts.latency;
-    RequestStats {
-        succeeded: latency.count(),
-        per_second: latency.count() as f64 / duration.as_secs_f64().max(f64::MIN_POSITIVE),
-        bytes: kind_counts.bytes,
-        shed: kind_counts.shed,
-        unsent: kind_counts.unsent,
-        skipped_no_free_key: kind_counts.skipped_no_free_key,
-        failures: kind_counts.failed.clone(),
-        latency: LatencyQuantiles::from_histogram(latency),
+impl KindCounts {
+    fn add(&mut self, other: &Self) {
+        self.stats.bytes += other.stats.bytes;
+        self.stats.shed += other.stats.shed;
+        self.stats.unsent += other.stats.unsent;
+        self.stats.skipped_no_free_key += other.stats.skipped_no_free_key;
+        add_error_counts(&mut self.stats.failures, &other.stats.failures);
+        self.latency.merge(&other.latency);
+    }
+
+    fn to_stats(&self, duration: Duration) -> RequestStats {
+        RequestStats {
+            succeeded: self.latency.count(),
+            per_second: self.latency.count() as f64 / duration.as_secs_f64().max(f64::MIN_POSITIVE),
+            latency: LatencyQuantiles::from_histogram(&self.latency),
+            ..self.stats.clone()
+        }
     }
 }
 

@@ -46,7 +46,7 @@ pub struct GroupResult {
 }
 
 /// The results of one kind of request.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct RequestStats {
     #[serde(rename = "done")]
     pub succeeded: u64,

@@ -60,11 +60,8 @@ impl SizeDistribution {
     /// Returns the generated content of one version of an object. Its length is derived from the key and the version,
     /// so that a reader can compute it too.
     pub fn content_for(&self, key: &str, version: u64) -> ObjectContent {
-        let mut random = [0; 8];
-        ObjectContent::new(key, version, 0).fill(0, &mut random);
         // An f64 between 0 and 1 has 53 bits of precision.
-        let random = (u64::from_le_bytes(random) >> 11) as f64 / (1_u64 << 53) as f64;
-        ObjectContent::new(key, version, self.size_at(random))
+        ObjectContent::with_random_length(key, version, |bits| self.size_at((bits >> 11) as f64 / (1_u64 << 53) as f64))
     }
 
     /// Returns the size at `quantile`, which ranges from 0 to 1.

@@ -1,18 +1,14 @@
 //! Reads every key after a run, and checks that it has the acknowledged content.
 
-use super::{
-    engine::{AccountState, LoadEngine},
-    keys::KeyTracker,
-};
+use super::{account::LoadAccount, tracked_bucket::TrackedBucket};
 use crate::{
-    client::{PayloadSigning, Session},
+    client::Session,
     clock,
     closed_loop::{join_tasks, spawn_for_each},
     limits::{AVAILABILITY_TIMEOUT, FILL_AND_VERIFY_CONNECTIONS, POLL_INTERVAL, REPORTED_VIOLATIONS_MAX},
 };
-use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
-use std::sync::Arc;
+use std::{fmt, sync::Arc};
 
 /// The result of reading all keys after a run.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -33,50 +29,63 @@ pub struct VerifyReport {
     pub failure_examples: Vec<String>,
 }
 
-impl LoadEngine {
-    /// Reads every key of every account. No key may be written at the same time.
-    ///
-    /// # Errors
-    /// Fails if a reader panics.
-    pub async fn verify(&self) -> anyhow::Result<VerifyReport> {
-        let report = Arc::new(Mutex::new(VerifyReport::default()));
-        for account in self.accounts() {
-            let new_reader = |_| Reader {
-                account: account.clone(),
-                session: Session::new(account.target.clone(), PayloadSigning::Unsigned),
-                report: report.clone(),
-            };
-            let readers: Vec<Reader> = (0..FILL_AND_VERIFY_CONNECTIONS).map(new_reader).collect();
-            let key_numbers = 0..account.keys.count();
-            let tasks = spawn_for_each(readers, key_numbers, |reader, key_number| Box::pin(reader.read(key_number)));
-            join_tasks(tasks).await?;
-        }
-
-        let mut report = report.lock().clone();
-        report.with_unknown_writes = self.accounts().iter().map(|account| account.keys.uncertain_count()).sum();
-        Ok(report)
+impl VerifyReport {
+    /// Adds the results of other keys.
+    pub fn add(&mut self, other: &Self) {
+        self.keys += other.keys;
+        self.bytes += other.bytes;
+        self.absent += other.absent;
+        self.with_unknown_writes += other.with_unknown_writes;
+        self.unreadable += other.unreadable;
+        self.wrong += other.wrong;
+        self.failure_examples.extend_from_slice(&other.failure_examples);
+        self.failure_examples.truncate(REPORTED_VIOLATIONS_MAX);
     }
 }
 
-struct Reader {
-    account: Arc<AccountState>,
-    session: Session,
-    report: Arc<Mutex<VerifyReport>>,
+impl fmt::Display for VerifyReport {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let objects = self.keys - self.absent - self.unreadable - self.wrong;
+        let mib = self.bytes >> 20;
+        write!(f, "{objects} objects ({mib} MiB) equal byte for byte, {} keys correctly absent", self.absent)
+    }
 }
 
-impl Reader {
+impl TrackedBucket {
+    /// Reads every key. No key may be written at the same time.
+    ///
+    /// # Errors
+    /// Fails if a reader panics.
+    pub async fn verify(self: &Arc<Self>, new_session: fn(&LoadAccount) -> Session) -> anyhow::Result<VerifyReport> {
+        let new_reader = |_| (self.clone(), new_session(&self.account), VerifyReport::default());
+        let readers = (0..FILL_AND_VERIFY_CONNECTIONS).map(new_reader).collect();
+        let tasks = spawn_for_each(readers, 0..self.ledger.key_count(), |(keys, session, report), key_number| {
+            Box::pin(keys.verify_key(session, key_number, report))
+        });
+
+        let mut total = VerifyReport { with_unknown_writes: self.ledger.uncertain_count(), ..VerifyReport::default() };
+        for (_, _, report) in join_tasks(tasks).await? {
+            total.add(&report);
+        }
+        Ok(total)
+    }
+
     /// Reads one key, retrying after failed requests, and adds the result to the report.
-    async fn read(&mut self, key_number: u32) -> anyhow::Result<()> {
+    async fn verify_key(
+        &self,
+        session: &mut Session,
+        key_number: u32,
+        report: &mut VerifyReport,
+    ) -> anyhow::Result<()> {
         let deadline = clock::now() + AVAILABILITY_TIMEOUT;
         let read = loop {
-            let read = self.account.get(&mut self.session, key_number).await.require_ok("reading");
+            let read = self.get(session, key_number).await.require_ok("reading");
             if read.is_ok() || clock::now() >= deadline {
                 break read;
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         };
 
-        let mut report = self.report.lock();
         report.keys += 1;
         match read {
             Ok(Ok(Some(bytes))) => report.bytes += bytes,
@@ -87,7 +96,7 @@ impl Reader {
             }
             Err(reason) => {
                 report.unreadable += 1;
-                report.failure_examples.push(format!("{}: {reason}", KeyTracker::key_name(key_number)));
+                report.failure_examples.push(format!("{}: {reason}", self.ledger.key_name(key_number)));
             }
         }
 

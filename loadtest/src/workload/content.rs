@@ -32,6 +32,13 @@ impl ObjectContent {
         Self { seed: u64::from_le_bytes(seed), length }
     }
 
+    /// Like [`Self::new`], with a length that a reader can compute too: `choose_length` receives random bits that are
+    /// derived from the key and the version.
+    pub fn with_random_length(key: &str, version: u64, choose_length: impl FnOnce(u64) -> u64) -> Self {
+        let empty = Self::new(key, version, 0);
+        Self { length: choose_length(u64::from_le_bytes(empty.word(0))), ..empty }
+    }
+
     /// Length in bytes.
     pub fn len(&self) -> u64 {
         self.length

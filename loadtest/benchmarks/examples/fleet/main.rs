@@ -147,14 +147,5 @@ fn line_series(name: &'static str, css_class: &'static str, points: Vec<(f64, f6
 }
 
 fn chart(title: &'static str, x_unit: &'static str, series: Vec<Series<'static>>) -> Plot<'static> {
-    Plot {
-        title,
-        x_unit,
-        height: 400.0,
-        series,
-        bands: Vec::new(),
-        markers: Vec::new(),
-        limit_line: None,
-        is_logarithmic: false,
-    }
+    Plot { title, x_unit, height: 400.0, series, bands: Vec::new(), markers: Vec::new(), is_logarithmic: false }
 }

@@ -120,7 +120,7 @@ pub async fn prepare_engine(
 pub async fn run_and_print(
     engine: &LoadEngine,
     phases: &[LoadPhase],
-    mut display: ProgressDisplay,
+    display: ProgressDisplay,
 ) -> anyhow::Result<LoadReport> {
     let report = engine.run(phases, |progress| display.print_tick(progress)).await?;
     display.finish();

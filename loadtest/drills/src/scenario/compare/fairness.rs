@@ -6,7 +6,7 @@ use super::{
     side::{self, SideOptions},
 };
 use anyhow::Context as _;
-use bulkhead_loadtest::compare::{self, BenchmarkCase, Fairness};
+use bulkhead_loadtest::compare::{self, BenchmarkCase, Fairness, Operation};
 use clap::{Args, ValueEnum};
 
 #[derive(Debug, Args)]
@@ -39,9 +39,9 @@ enum BusyLoad {
 impl BusyLoad {
     fn case(self) -> BenchmarkCase {
         match self {
-            Self::SmallPuts => BenchmarkCase::Put { bytes: 4 << 10, clients: 256 },
-            Self::LargePuts => BenchmarkCase::Put { bytes: 1 << 20, clients: 64 },
-            Self::LargeGets => BenchmarkCase::Get { bytes: 1 << 20, clients: 64 },
+            Self::SmallPuts => BenchmarkCase::new(Operation::Put, 4 << 10, 256),
+            Self::LargePuts => BenchmarkCase::new(Operation::Put, 1 << 20, 64),
+            Self::LargeGets => BenchmarkCase::new(Operation::Get, 1 << 20, 64),
         }
     }
 }

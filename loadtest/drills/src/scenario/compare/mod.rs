@@ -144,11 +144,11 @@ impl CompareOptions {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use bulkhead_loadtest::compare::{BenchmarkCase, RateRatio};
+    use bulkhead_loadtest::compare::{BenchmarkCase, Operation, RateRatio};
 
     fn passes(pairs: &[(f64, f64)]) -> bool {
         let comparison = Comparison {
-            case: BenchmarkCase::Head { bytes: 0, clients: 1 },
+            case: BenchmarkCase::new(Operation::Head, 0, 1),
             unit: "requests",
             object_bytes: None,
             windows_a: Vec::new(),

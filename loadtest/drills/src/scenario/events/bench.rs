@@ -12,7 +12,7 @@ use anyhow::{Context as _, ensure};
 use bulkhead_loadtest::{
     client::{PutRequest, QueueMessage, Session},
     clock,
-    compare::{self, BenchmarkCase, ComparedService, RateRatio, WindowOptions, WindowResult},
+    compare::{self, BenchmarkCase, ComparedService, Operation, RateRatio, WindowOptions, WindowResult},
     latency::LatencyHistogram,
     limits::{LONG_POLL_SECONDS, MESSAGE_BATCH_SIZE},
     load::LoadAccount,
@@ -159,7 +159,7 @@ impl EventsBenchmark<'_> {
     /// Compares the CPU time per PUT of two services and prints the ratio. Returns the number of measured PUTs of the
     /// first service.
     async fn compare_cpu(&self, services: [&ComparedService; 2]) -> anyhow::Result<u64> {
-        let case = BenchmarkCase::Put { bytes: OBJECT_BYTES, clients: self.client_count(1) };
+        let case = BenchmarkCase::new(Operation::Put, OBJECT_BYTES, self.client_count(1));
         let comparison = compare::compare(case, services, self.window_options).await?;
         let cpu_ms = |window: &WindowResult| {
             check_window(window)?;
@@ -179,9 +179,8 @@ impl EventsBenchmark<'_> {
     }
 
     async fn put_rate(&self, service: &ComparedService, clients: usize) -> anyhow::Result<f64> {
-        let window =
-            compare::measure_window(BenchmarkCase::Put { bytes: OBJECT_BYTES, clients }, service, self.window_options)
-                .await?;
+        let case = BenchmarkCase::new(Operation::Put, OBJECT_BYTES, clients);
+        let window = compare::measure_window(case, service, self.window_options).await?;
         check_window(&window)?;
         Ok(window.per_second)
     }

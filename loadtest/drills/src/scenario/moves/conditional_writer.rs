@@ -3,10 +3,7 @@
 //!
 //! No other client writes the key, so a condition fails only if a write was lost or applied twice.
 
-use crate::{
-    oracle::WriteId,
-    scenario::traffic::{ErrorCounts, TrafficProfile, content_of_version, signed_session},
-};
+use crate::scenario::traffic::{ErrorCounts, TrafficProfile, signed_session};
 use anyhow::{anyhow, bail};
 use bulkhead_loadtest::{
     client::{Outcome, PutRequest, PutResponse, Session, WriteCondition},
@@ -59,8 +56,7 @@ impl ConditionalWriter {
             let read = self.session.get(&self.bucket, KEY).await;
             let read = read.and_then(async |download| {
                 let etag = download.etag.clone();
-                let result =
-                    download.verify(content_of_version(KEY, WriteId(version), TrafficProfile::MostlySmall), 0).await;
+                let result = download.verify(TrafficProfile::MostlySmall.content_for(KEY, version), 0).await;
                 result.map(|result| result.map(|_| etag))
             });
 
@@ -73,7 +69,7 @@ impl ConditionalWriter {
     }
 
     async fn write(&mut self, version: u64, condition: &WriteCondition) -> Outcome<PutResponse> {
-        let content = content_of_version(KEY, WriteId(version), TrafficProfile::MostlySmall);
+        let content = TrafficProfile::MostlySmall.content_for(KEY, version);
         let Self { session, bucket, .. } = self;
         if version.is_multiple_of(2) {
             let put = PutRequest { bucket, key: KEY, content_version: version, content, condition: condition.clone() };

@@ -1,51 +1,38 @@
 //! Clients that run while faults are injected. Each client writes its own keys, and reads and lists the keys of all
 //! clients. Every response is checked against the acknowledged writes.
 
-mod acks;
 pub mod latencies;
 #[cfg(test)]
 mod tests;
 mod verify;
 
-pub use acks::WriteAckTracker;
 pub use verify::TrafficTotals;
 
-use crate::{
-    limits::{PAUSE_BETWEEN_OPERATIONS, SCENARIO_REQUEST_TIMEOUT},
-    oracle::{ReadResult, WriteId, WriteLedger},
-};
+use crate::limits::{PAUSE_BETWEEN_OPERATIONS, SCENARIO_REQUEST_TIMEOUT};
 use bulkhead_loadtest::{
-    client::{ListQuery, Outcome, PayloadSigning, PutRequest, ResponseError, Session},
+    client::{ListQuery, Outcome, PayloadSigning, Session, WriteCondition},
     clock,
     closed_loop::{BackgroundWorkers, LoadWorker},
     limits::{AVAILABILITY_TIMEOUT, REPORTED_VIOLATIONS_MAX, UNKNOWN_WRITES_PER_KEY_MAX},
-    load::LoadAccount,
+    load::{CheckedOutcome, LoadAccount, TrackedBucket},
+    oracle::{WriteLedger, WriteOutcome},
     workload::ObjectContent,
+    write_acks::WriteAckTracker,
 };
 use latencies::{LatencyCategory, LatencyRecorder};
 use parking_lot::Mutex;
-use rand::{Rng as _, RngExt as _, SeedableRng, rngs::StdRng};
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::Arc,
-    time::Duration,
-};
+use rand::{RngExt as _, SeedableRng, rngs::StdRng};
+use std::{collections::BTreeMap, ops::Deref, sync::Arc, time::Duration};
 use tokio::sync::RwLock;
-use verify::VerifyStats;
 
-const KEYS_PER_CLIENT: u64 = 40;
+const KEYS_PER_CLIENT: u32 = 40;
 /// The pause after an error, which avoids sending requests to a dead server in a tight loop.
 const ERROR_BACKOFF: Duration = Duration::from_millis(20);
 
 /// Running clients.
 pub struct TrafficClients {
-    pub write_acks: Arc<WriteAckTracker>,
-    pub latencies: Arc<LatencyRecorder>,
-    pub errors: ErrorCounts,
     shared: Arc<SharedState>,
     workers: BackgroundWorkers,
-    /// The sum of all verifications.
-    verify_stats: Mutex<VerifyStats>,
 }
 
 /// Counts failed requests by the kind of their failure. Clones share the counts.
@@ -54,7 +41,7 @@ pub struct ErrorCounts(Arc<Mutex<BTreeMap<String, u64>>>);
 
 impl ErrorCounts {
     pub fn record<T>(&self, outcome: &Outcome<T>) {
-        if let Some(failure) = outcome.failure_label().filter(|failure| failure != "404 NoSuchKey") {
+        if let Some(failure) = outcome.failure_label() {
             *self.0.lock().entry(failure).or_default() += 1;
         }
     }
@@ -77,45 +64,55 @@ pub enum TrafficProfile {
 }
 
 /// State shared by all clients.
-struct SharedState {
-    account: LoadAccount,
+pub struct SharedState {
+    pub write_acks: WriteAckTracker,
+    pub latencies: LatencyRecorder,
+    pub errors: ErrorCounts,
     profile: TrafficProfile,
-    ledgers: Vec<WriteLedger>,
-    write_acks: Arc<WriteAckTracker>,
-    latencies: Arc<LatencyRecorder>,
-    errors: ErrorCounts,
+    /// The keys of each client.
+    keys: Vec<Arc<TrackedBucket>>,
+    totals: Mutex<TrafficTotals>,
     violations: Mutex<Vec<String>>,
     /// Held for reading during an operation. Holding it for writing pauses all clients.
     pause_lock: RwLock<()>,
 }
 
+impl Deref for TrafficClients {
+    type Target = SharedState;
+
+    fn deref(&self) -> &SharedState {
+        &self.shared
+    }
+}
+
 impl TrafficClients {
     /// Starts `clients` clients.
     pub fn start(account: &LoadAccount, clients: u64, seed: u64, profile: TrafficProfile) -> Self {
-        let write_acks = Arc::new(WriteAckTracker::new());
-        let latencies = Arc::new(LatencyRecorder::default());
-        let shared = Arc::new(SharedState {
+        let keys_of_client = |number| TrackedBucket {
             account: account.clone(),
-            profile,
-            ledgers: (0..clients).map(|_| WriteLedger::default()).collect(),
-            write_acks: write_acks.clone(),
-            latencies: latencies.clone(),
+            ledger: WriteLedger::new(&format!("client-{number:02}/"), KEYS_PER_CLIENT),
+            content_for: Box::new(move |key, version| profile.content_for(key, version)),
+            allows_only_temporary_failures: true,
+        };
+        let shared = Arc::new(SharedState {
+            write_acks: WriteAckTracker::starting_at(clock::now()),
+            latencies: LatencyRecorder::default(),
             errors: ErrorCounts::default(),
+            profile,
+            keys: (0..clients).map(keys_of_client).map(Arc::new).collect(),
+            totals: Mutex::default(),
             violations: Mutex::default(),
             pause_lock: RwLock::default(),
         });
 
         let mut workers = BackgroundWorkers::default();
-        for number in 0..shared.ledgers.len() {
+        for number in 0..shared.keys.len() {
             let rng = StdRng::seed_from_u64(seed ^ (number as u64) << 32);
-            workers.spawn(
-                Client { number, session: signed_session(account), rng, shared: shared.clone() },
-                None,
-                |_| (),
-            );
+            let client = Client { number, session: signed_session(account), rng, shared: shared.clone() };
+            workers.spawn(client, None, |_| ());
         }
 
-        Self { write_acks, latencies, errors: shared.errors.clone(), shared, workers, verify_stats: Mutex::default() }
+        Self { shared, workers }
     }
 
     /// Waits until no operation is running, and pauses the clients until the guard is dropped.
@@ -147,12 +144,7 @@ impl TrafficClients {
     pub async fn stop(mut self) -> anyhow::Result<TrafficTotals> {
         self.workers.stop().await?;
         self.check_no_violations()?;
-
-        let mut totals = TrafficTotals { verify_stats: *self.verify_stats.lock(), ..TrafficTotals::default() };
-        for ledger in &self.shared.ledgers {
-            totals.operation_counts += ledger.operation_counts();
-        }
-        Ok(totals)
+        Ok(self.totals.lock().clone())
     }
 }
 
@@ -161,17 +153,11 @@ pub fn signed_session(account: &LoadAccount) -> Session {
     Session::new(account.target.clone(), PayloadSigning::Signed).with_timeout(SCENARIO_REQUEST_TIMEOUT)
 }
 
-/// The prefix of all keys of client `number`.
-pub fn key_prefix(number: usize) -> String {
-    format!("client-{number:02}/")
-}
-
-/// Returns the content of one version of a key. Its bytes and length are derived from the key and the version.
-pub fn content_of_version(key: &str, version: WriteId, profile: TrafficProfile) -> ObjectContent {
-    let mut random = [0; 8];
-    ObjectContent::new(key, version.0, 0).fill(0, &mut random);
-    let random = u64::from_le_bytes(random);
-    ObjectContent::new(key, version.0, choose_length(random, profile))
+impl TrafficProfile {
+    /// Returns the content of one version of a key. Its bytes and length are derived from the key and the version.
+    pub fn content_for(self, key: &str, version: u64) -> ObjectContent {
+        ObjectContent::with_random_length(key, version, |random| choose_length(random, self))
+    }
 }
 
 fn choose_length(random: u64, profile: TrafficProfile) -> u64 {
@@ -198,50 +184,30 @@ fn choose_length(random: u64, profile: TrafficProfile) -> u64 {
     }
 }
 
-/// Reads `key`, checks it against `ledger`, and returns its state and length. Returns `None` if the read failed, and
-/// `Err` for a response that a correct store cannot give.
-async fn read_key(
-    session: &mut Session,
-    shared: &SharedState,
-    ledger: &WriteLedger,
-    key: &str,
-    errors: &ErrorCounts,
-) -> Result<Option<(ReadResult, u64)>, String> {
-    let in_flight_read = ledger.begin_read(key);
-    let read = session.get(&shared.account.bucket, key).await;
-    let outcome = read
-        .and_then(async |download| match download.content_version.map(WriteId) {
-            None => Outcome::Unknown(ResponseError::Malformed("the object has no version".into())),
-            Some(version) => {
-                let outcome = download.verify(content_of_version(key, version, shared.profile), 0).await;
-                outcome.map(|result| (version, result))
+impl SharedState {
+    /// Returns the value of a success, `None` after a temporary failure, which is counted, or the wrong response.
+    fn check<T>(&self, outcome: CheckedOutcome<T>) -> Result<Option<T>, String> {
+        self.errors.record(&outcome);
+        outcome.into_result().ok().transpose()
+    }
+
+    /// Like [`Self::check`], and counts the write.
+    fn check_write(
+        &self,
+        outcome: Option<CheckedOutcome<u64>>,
+        acknowledged_count: fn(&mut TrafficTotals) -> &mut u64,
+    ) -> Result<Option<u64>, String> {
+        let outcome = outcome.expect("a client writes only one of its keys at a time");
+        let mut totals = self.totals.lock();
+        match outcome.write_outcome() {
+            WriteOutcome::Acknowledged => {
+                *acknowledged_count(&mut totals) += 1;
+                self.write_acks.record(clock::now());
             }
-        })
-        .await;
-
-    let (observed, bytes) = match outcome {
-        Outcome::Rejected(rejection) if rejection.code == "NoSuchKey" => (ReadResult::Absent, 0),
-        outcome => match check_outcome(key, outcome, errors)? {
-            Some((version, Ok(bytes))) => (ReadResult::Version(version), bytes),
-            Some((version, Err(mismatch))) => return Err(format!("{key} version {}: {mismatch}", version.0)),
-            None => return Ok(None),
-        },
-    };
-
-    ledger.end_read(key, &in_flight_read, observed)?;
-    Ok(Some((observed, bytes)))
-}
-
-/// Returns the value of a success, and counts a failure in `errors`. A valid request may fail only if the server was
-/// temporarily unable to serve it, which gives `None`.
-fn check_outcome<T>(key: &str, outcome: Outcome<T>, errors: &ErrorCounts) -> Result<Option<T>, String> {
-    errors.record(&outcome);
-    match outcome {
-        Outcome::Ok(value) => Ok(Some(value)),
-        Outcome::Rejected(rejection) if matches!(rejection.status, 500..|408| 429) => Ok(None),
-        Outcome::Rejected(rejection) => Err(format!("{key}: a valid request was refused with {rejection}")),
-        Outcome::Unknown(ResponseError::Malformed(reason)) => Err(format!("{key}: {reason}")),
-        Outcome::Unsent(_) | Outcome::Unknown(ResponseError::TimedOut | ResponseError::Disconnected(_)) => Ok(None),
+            WriteOutcome::Rejected => totals.writes_rejected += 1,
+            WriteOutcome::Unknown => totals.writes_with_unknown_outcome += 1,
+        }
+        self.check(outcome)
     }
 }
 
@@ -281,72 +247,50 @@ impl LoadWorker<()> for Client {
 impl Client {
     /// Performs one random operation. Returns `false` if the service could not serve it.
     async fn random_operation(&mut self) -> Result<bool, String> {
-        let key = format!("{}{:03}", key_prefix(self.number), self.rng.random_range(0..KEYS_PER_CLIENT));
-        let has_too_many_pending_writes = self.ledger().pending_write_count(&key) >= UNKNOWN_WRITES_PER_KEY_MAX;
-        match self.rng.random_range(0..100) {
-            0..50 if !has_too_many_pending_writes => self.put(&key).await,
-            50..58 if !has_too_many_pending_writes => self.delete(&key).await,
-            58..62 => self.list().await,
-            _ => self.get().await,
-        }
-    }
-
-    fn ledger(&self) -> &WriteLedger {
-        &self.shared.ledgers[self.number]
-    }
-
-    async fn put(&mut self, key: &str) -> Result<bool, String> {
-        let version = self.ledger().begin_put(key);
-        let content = content_of_version(key, version, self.shared.profile);
-        let put = PutRequest::with_generated_content(&self.shared.account.bucket, key, version.0, content.len());
+        let Self { number, session, rng, shared } = self;
+        let own_keys = &shared.keys[*number];
+        let any_keys = &shared.keys[rng.random_range(0..shared.keys.len())];
+        let key_number = rng.random_range(0..KEYS_PER_CLIENT);
+        let may_write = own_keys.ledger.pending_write_count(key_number) < UNKNOWN_WRITES_PER_KEY_MAX;
         let started_at = clock::now();
-        let outcome = self.session.put(&put).await;
-        if let Outcome::Ok(_) = &outcome {
-            self.shared.latencies.record_success(LatencyCategory::for_put(content.len()), clock::now() - started_at);
+
+        match rng.random_range(0..100) {
+            0..50 if may_write => {
+                let outcome = own_keys.put(session, key_number, WriteCondition::Unconditional).await;
+                let written = shared.check_write(outcome, |totals| &mut totals.puts_acknowledged)?;
+                if let Some(bytes) = written {
+                    shared.latencies.record_success(LatencyCategory::for_put(bytes), clock::now() - started_at);
+                }
+                Ok(written.is_some())
+            }
+            50..58 if may_write => {
+                let outcome = own_keys.delete(session, key_number).await;
+                Ok(shared.check_write(outcome, |totals| &mut totals.deletes_acknowledged)?.is_some())
+            }
+            58..62 => {
+                // A single page holds all keys of a client. Several pages would be read at different times, and could
+                // not be checked as one snapshot.
+                let outcome = list_and_check(any_keys, session, None).await;
+                let is_listed = shared.check(any_keys.check_failure(&any_keys.ledger.prefix, outcome))?.is_some();
+                shared.totals.lock().listings_checked += u64::from(is_listed);
+                Ok(is_listed)
+            }
+            _ => {
+                let read = shared.check(any_keys.get(session, key_number).await)?;
+                if let Some(Some(bytes)) = read {
+                    shared.latencies.record_success(LatencyCategory::for_get(bytes), clock::now() - started_at);
+                }
+                shared.totals.lock().reads_checked += u64::from(read.is_some());
+                Ok(read.is_some())
+            }
         }
-
-        self.ledger().end_put(key, outcome.write_outcome());
-        self.check_write(key, outcome)
     }
+}
 
-    async fn delete(&mut self, key: &str) -> Result<bool, String> {
-        self.ledger().begin_delete(key);
-        let outcome = self.session.delete(&self.shared.account.bucket, key).await;
-        self.ledger().end_delete(key, outcome.write_outcome());
-        self.check_write(key, outcome)
-    }
-
-    fn check_write<T>(&self, key: &str, outcome: Outcome<T>) -> Result<bool, String> {
-        let is_acknowledged = check_outcome(key, outcome, &self.shared.errors)?.is_some();
-        if is_acknowledged {
-            self.shared.write_acks.record(clock::now());
-        }
-        Ok(is_acknowledged)
-    }
-
-    async fn get(&mut self) -> Result<bool, String> {
-        let owner_client = self.rng.random_range(0..self.shared.ledgers.len());
-        let key = format!("{}{:03}", key_prefix(owner_client), self.rng.next_u64() % KEYS_PER_CLIENT);
-        let shared = &*self.shared;
-        let started_at = clock::now();
-        let read = read_key(&mut self.session, shared, &shared.ledgers[owner_client], &key, &shared.errors).await?;
-        if let Some((ReadResult::Version(_), bytes)) = read {
-            shared.latencies.record_success(LatencyCategory::for_get(bytes), clock::now() - started_at);
-        }
-        Ok(read.is_some())
-    }
-
-    async fn list(&mut self) -> Result<bool, String> {
-        let owner_client = self.rng.random_range(0..self.shared.ledgers.len());
-        let in_flight_listing = self.shared.ledgers[owner_client].begin_list();
-        // Request a single page, which holds all keys of a client. Several pages would be read at different times, and
-        // could not be checked as one snapshot.
-        let prefix = key_prefix(owner_client);
-        let query = ListQuery { bucket: &self.shared.account.bucket, prefix: &prefix, ..Default::default() };
-        let outcome = self.session.list_page(&query, None).await;
-        let Some(page) = check_outcome(&prefix, outcome, &self.shared.errors)? else { return Ok(false) };
-
-        let keys: BTreeSet<String> = page.objects.into_iter().map(|object| object.key).collect();
-        self.shared.ledgers[owner_client].end_list(&in_flight_listing, &keys).map(|()| true)
-    }
+/// Lists all of `keys` in pages of `max_keys`, and checks the listing.
+async fn list_and_check(keys: &TrackedBucket, session: &mut Session, max_keys: Option<u32>) -> CheckedOutcome<()> {
+    let query = ListQuery { bucket: &keys.account.bucket, prefix: &keys.ledger.prefix, max_keys, delimiter: None };
+    let reads = keys.ledger.begin_list();
+    let outcome = session.list_all(&query).await;
+    outcome.map(|listing| keys.ledger.end_list(&reads, listing.objects.into_iter().map(|object| object.key).collect()))
 }

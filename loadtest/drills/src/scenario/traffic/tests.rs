@@ -16,7 +16,7 @@ async fn run_and_verify(defect: Defect) -> anyhow::Result<()> {
 
     traffic.check_no_violations()?;
     let verify_stats = traffic.verify().await?;
-    assert!(verify_stats.objects > 10 && verify_stats.bytes > 0, "{verify_stats:?}");
+    assert!(verify_stats.keys - verify_stats.absent > 10 && verify_stats.bytes > 0, "{verify_stats:?}");
     traffic.stop().await.map(|_| ())
 }
 

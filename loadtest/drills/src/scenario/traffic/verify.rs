@@ -1,123 +1,67 @@
 //! Verification after a round of a fault test: pauses the clients, and checks every key and every listing against the
 //! clients' ledgers (the histories of their writes).
 
-use super::{ErrorCounts, SharedState, TrafficClients, key_prefix, read_key, signed_session};
-use crate::oracle::{OperationCounts, ReadResult};
-use bulkhead_loadtest::{
-    client::ListQuery,
-    clock,
-    limits::{AVAILABILITY_TIMEOUT, POLL_INTERVAL},
-};
-use futures::future::try_join_all;
-use std::{collections::BTreeSet, fmt};
-
-/// Totals of a verification.
-#[derive(Debug, Default, Clone, Copy)]
-pub struct VerifyStats {
-    pub objects: u64,
-    pub bytes: u64,
-    /// The number of keys that were written at some point and are correctly absent.
-    pub absent_keys: u64,
-}
-
-impl std::ops::AddAssign for VerifyStats {
-    fn add_assign(&mut self, other: Self) {
-        self.objects += other.objects;
-        self.bytes += other.bytes;
-        self.absent_keys += other.absent_keys;
-    }
-}
-
-impl fmt::Display for VerifyStats {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { objects, bytes, absent_keys } = self;
-        write!(f, "{objects} objects ({} MiB) equal byte for byte, {absent_keys} keys correctly absent", bytes >> 20)
-    }
-}
+use super::{TrafficClients, list_and_check, signed_session};
+use bulkhead_loadtest::{clock, limits::AVAILABILITY_TIMEOUT, load::VerifyReport};
+use std::fmt;
 
 /// Everything that the clients did and verified.
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 pub struct TrafficTotals {
-    pub operation_counts: OperationCounts,
-    pub verify_stats: VerifyStats,
+    pub puts_acknowledged: u64,
+    pub deletes_acknowledged: u64,
+    pub writes_with_unknown_outcome: u64,
+    pub writes_rejected: u64,
+    pub reads_checked: u64,
+    pub listings_checked: u64,
+    pub verified: VerifyReport,
 }
 
 impl std::ops::AddAssign for TrafficTotals {
     fn add_assign(&mut self, other: Self) {
-        self.operation_counts += other.operation_counts;
-        self.verify_stats += other.verify_stats;
+        self.puts_acknowledged += other.puts_acknowledged;
+        self.deletes_acknowledged += other.deletes_acknowledged;
+        self.writes_with_unknown_outcome += other.writes_with_unknown_outcome;
+        self.writes_rejected += other.writes_rejected;
+        self.reads_checked += other.reads_checked;
+        self.listings_checked += other.listings_checked;
+        self.verified.add(&other.verified);
     }
 }
 
 impl fmt::Display for TrafficTotals {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let counts = &self.operation_counts;
         writeln!(
             f,
             "  acknowledged: {} puts, {} deletes; unknown: {}; refused or never sent: {}",
-            counts.puts_acknowledged,
-            counts.deletes_acknowledged,
-            counts.writes_with_unknown_outcome,
-            counts.writes_rejected
+            self.puts_acknowledged, self.deletes_acknowledged, self.writes_with_unknown_outcome, self.writes_rejected
         )?;
 
-        let OperationCounts { reads_checked, listings_checked, .. } = counts;
+        let Self { reads_checked, listings_checked, .. } = self;
         writeln!(f, "  checked under load: {reads_checked} reads, {listings_checked} listings; none stale, none lost")?;
-        write!(f, "  verified at rest: {}", self.verify_stats)
+        write!(f, "  verified at rest: {}", self.verified)
     }
 }
 
 impl TrafficClients {
     /// Verifies all keys, listings and earlier responses. All processes must be running, because a key that cannot be
     /// read counts as lost.
-    pub async fn verify(&self) -> anyhow::Result<VerifyStats> {
+    pub async fn verify(&self) -> anyhow::Result<VerifyReport> {
         let _pause_guard = self.pause().await;
         self.check_no_violations()?;
 
-        let mut total = VerifyStats::default();
-        let verifications = (0..self.shared.ledgers.len()).map(|client| verify_client(&self.shared, client));
-        for stats in try_join_all(verifications).await? {
-            total += stats;
+        let mut report = VerifyReport::default();
+        for keys in &self.keys {
+            report.add(&keys.verify(signed_session).await?);
+            anyhow::ensure!(report.wrong + report.unreadable == 0, "{}", report.failure_examples.join("\n"));
+
+            // Use small pages, so that page boundaries are checked too.
+            let mut session = signed_session(&keys.account);
+            let list = async || list_and_check(keys, &mut session, Some(7)).await.require_ok("listing");
+            clock::retry(AVAILABILITY_TIMEOUT, list).await?.map_err(anyhow::Error::msg)?;
         }
 
-        *self.verify_stats.lock() += total;
-        Ok(total)
+        self.totals.lock().verified.add(&report);
+        Ok(report)
     }
-}
-
-async fn verify_client(shared: &SharedState, client_number: usize) -> anyhow::Result<VerifyStats> {
-    let ledger = &shared.ledgers[client_number];
-    let mut session = signed_session(&shared.account);
-    let mut stats = VerifyStats::default();
-    for key in ledger.keys() {
-        let deadline = clock::now() + AVAILABILITY_TIMEOUT;
-        let (observed, bytes) = loop {
-            let read = read_key(&mut session, shared, ledger, &key, &ErrorCounts::default()).await;
-            match read.map_err(anyhow::Error::msg)? {
-                Some(read) => break read,
-                None => anyhow::ensure!(clock::now() < deadline, "{key} cannot be read"),
-            }
-
-            tokio::time::sleep(POLL_INTERVAL).await;
-        };
-
-        match observed {
-            ReadResult::Absent => stats.absent_keys += 1,
-            ReadResult::Version(_) | ReadResult::Present => stats.objects += 1,
-        }
-        stats.bytes += bytes;
-    }
-
-    // Use small pages, so that page boundaries are checked too.
-    let prefix = key_prefix(client_number);
-    let query = ListQuery { bucket: &shared.account.bucket, prefix: &prefix, max_keys: Some(7), delimiter: None };
-    let list = async || {
-        let in_flight_listing = ledger.begin_list();
-        anyhow::Ok((in_flight_listing, session.list_all(&query).await.require_ok("listing")?))
-    };
-
-    let (in_flight_listing, listing) = clock::retry(AVAILABILITY_TIMEOUT, list).await?;
-    let keys: BTreeSet<String> = listing.objects.into_iter().map(|object| object.key).collect();
-    ledger.end_list(&in_flight_listing, &keys).map_err(anyhow::Error::msg)?;
-    Ok(stats)
 }

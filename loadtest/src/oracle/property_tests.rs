@@ -1,7 +1,7 @@
 //! Property tests of the consistency checker for one key ([`Register`]). It must accept every history of a correct
 //! model store, and must reject stale reads.
 
-use super::register::{InFlightRead, ReadResult, Register, WriteId, WriteOutcome};
+use super::{InFlightRead, ReadResult, WriteId, WriteOutcome, register::Register};
 use proptest::prelude::*;
 
 /// One event of a history. Events that are impossible in the current state are ignored.

@@ -10,7 +10,7 @@
 //! has observed a pending write, that write counts as executed and cannot reappear after the next acknowledged write. A
 //! correct store never causes a violation. If reads do not overlap writes, every violation is detected.
 
-pub use bulkhead_loadtest::oracle::WriteOutcome;
+use super::WriteOutcome;
 
 /// The sequence number of a write to one key, starting at 1. It is also the version of the written content.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -58,6 +58,13 @@ pub struct InFlightRead {
     /// Writes with this id or a higher one started during the read.
     first_concurrent_write_id: u64,
     candidates_generation: u64,
+}
+
+impl InFlightRead {
+    /// The version that the key holds unless another write has taken effect, or `None` if it is then absent.
+    pub fn likely_version(&self) -> Option<WriteId> {
+        self.possible_writes.first().filter(|write| write.object_exists).map(|write| write.id)
+    }
 }
 
 /// The values that one key may hold. The key is modelled as a read/write register, as in linearizability checking.
@@ -166,7 +173,6 @@ impl Register {
     }
 
     /// The version that the key certainly holds; `None` if writes are pending or in progress.
-    #[cfg(test)]
     pub fn certain_version(&self) -> Option<WriteId> {
         match (self.current_candidates.as_slice(), self.pending_writes.is_empty(), self.in_flight) {
             ([Write { id, object_exists: true }], true, None) => Some(*id),
@@ -174,10 +180,13 @@ impl Register {
         }
     }
 
-    /// Returns whether the key holds an object regardless of the outcome of pending writes.
-    #[cfg(test)]
-    pub fn certainly_exists(&self) -> bool {
-        self.current_candidates.iter().chain(&self.pending_writes).all(|write| write.object_exists)
+    pub fn is_writing(&self) -> bool {
+        self.in_flight.is_some()
+    }
+
+    /// Whether the key may have had more than one value since `read` began.
+    pub fn may_have_changed(&self, read: &InFlightRead) -> bool {
+        read.possible_writes.len() > 1 || self.last_write_id >= read.first_concurrent_write_id
     }
 
     fn record_observation(&mut self, in_flight_read: &InFlightRead, write: Write) {

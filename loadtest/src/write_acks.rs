@@ -1,6 +1,5 @@
 //! Measures the longest pause between acknowledged writes.
 
-use bulkhead_loadtest::clock;
 use parking_lot::Mutex;
 use std::time::{Duration, Instant};
 
@@ -18,20 +17,14 @@ struct AckState {
 }
 
 impl WriteAckTracker {
-    /// Starts measuring now.
-    pub fn new() -> Self {
-        Self {
-            state: Mutex::new(AckState {
-                last_ack_at: clock::now(),
-                longest_pause: Duration::ZERO,
-                count_since_reset: 0,
-            }),
-        }
+    /// Starts measuring. The first pause counts from `time`.
+    pub fn starting_at(time: Instant) -> Self {
+        Self { state: Mutex::new(AckState { last_ack_at: time, longest_pause: Duration::ZERO, count_since_reset: 0 }) }
     }
 
     /// Resets the measurement. The first pause counts from `time`.
     pub fn reset(&self, time: Instant) {
-        *self.state.lock() = AckState { last_ack_at: time, longest_pause: Duration::ZERO, count_since_reset: 0 };
+        *self.state.lock() = Self::starting_at(time).state.into_inner();
     }
 
     /// Records an acknowledged write.
@@ -58,13 +51,13 @@ impl WriteAckTracker {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::clock;
 
     #[test]
     fn pause_is_measured_between_writes_and_up_to_now() {
         let start = clock::now();
         let after_ms = |millis| start + Duration::from_millis(millis);
-        let acks = WriteAckTracker::new();
-        acks.reset(start);
+        let acks = WriteAckTracker::starting_at(start);
         acks.record(after_ms(100));
         acks.record(after_ms(400));
         assert_eq!(acks.longest_pause(after_ms(500)), Duration::from_millis(300));
