@@ -36,7 +36,6 @@ pub struct CreateAccount {
     #[serde(default)]
     pub regions: Vec<String>,
     /// Anti-affinity group: accounts of one group are never placed in the same cell.
-    #[serde(default)]
     #[serde(rename = "apart")]
     pub anti_affinity_group: Option<String>,
     /// A custom root key, which the account gets instead of a generated one.
@@ -87,7 +86,6 @@ pub struct Account {
     pub reserved: Reservation,
     #[serde(default)]
     pub regions: Vec<String>,
-    #[serde(default)]
     #[serde(rename = "apart")]
     pub anti_affinity_group: Option<String>,
     #[serde(default)]
@@ -148,7 +146,6 @@ pub struct AccessKeyInfo {
     pub account_id: AccountId,
     pub created_at: Timestamp,
     /// Whether requests signed with this key are rejected.
-    #[serde(default)]
     pub disabled: bool,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub expires_at: Option<Timestamp>,

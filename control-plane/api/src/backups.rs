@@ -146,17 +146,14 @@ pub struct StoredBackups {
     #[serde(rename = "damaged")]
     pub damaged_files: Vec<String>,
     /// The account's name, if this fleet or a backup has it.
-    #[serde(default)]
     pub display_name: Option<String>,
     /// Whether the account was purged after its newest backup.
-    #[serde(default)]
     pub purged: bool,
     /// When the backups of a purged account are deleted. If this is absent, they are kept until an operator removes
     /// them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub expires_at: Option<Timestamp>,
     /// The account's cell, if this fleet has the account.
-    #[serde(default)]
     pub cell: Option<CellId>,
 }
 
@@ -165,7 +162,6 @@ pub struct StoredBackups {
 #[schemars(rename = "BeginBackupRestore")]
 pub struct BackupRestoreRequest {
     /// Restore the last backup made at or before this time. If omitted, the newest backup is restored.
-    #[serde(default)]
     pub at: Option<Timestamp>,
     #[serde(rename = "what")]
     pub kind: RestoreKind,

@@ -19,7 +19,6 @@ pub struct StampCell {
     /// The name of a blueprint that the control plane knows, for example `dev`.
     pub blueprint: String,
     /// The cell's region. Default: the control plane's region.
-    #[serde(default)]
     pub region: Option<String>,
     /// The blueprint itself (TOML), if the control plane does not have it. Later cells need only its name.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -56,11 +55,9 @@ pub struct Cell {
     #[serde(rename = "down")]
     pub down_reason: Option<String>,
     /// The reason that the cell accepts no new accounts. `None` if it accepts them.
-    #[serde(default)]
     #[serde(rename = "refuses")]
     pub closed_reason: Option<String>,
     /// The last operation on the cell.
-    #[serde(default)]
     #[serde(rename = "operation")]
     pub last_operation_id: Option<u64>,
     /// Why the cell was created: `trial`, `drill` or `successor`. `None` for an ordinary cell.

@@ -86,7 +86,6 @@ pub struct FleetOverview {
     #[serde(rename = "next")]
     pub next_action: String,
     /// The headroom of each region and blueprint.
-    #[serde(default)]
     pub headroom: Vec<BlueprintHeadroom>,
 }
 

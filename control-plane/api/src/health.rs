@@ -20,14 +20,11 @@ pub struct HealthReport {
     pub checked_summary: String,
     pub problems: Vec<Problem>,
     /// How many accounts have a backup, such as `3 of 4 accounts are backed up`.
-    #[serde(default)]
     #[serde(rename = "backups")]
     pub backup_summary: String,
     /// When each cell will be full.
-    #[serde(default)]
     pub forecasts: Vec<CellForecast>,
     /// Lasting limitations that are not problems, such as the single copy of a standalone cell.
-    #[serde(default)]
     pub notices: Vec<String>,
 }
 
@@ -96,112 +93,68 @@ impl Severity {
     }
 }
 
-/// The type of a problem. Metrics, alerts and runbooks use the same names.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "kebab-case")]
-#[schemars(rename = "Kind")]
-pub enum ProblemKind {
-    AccountBackupMissing,
-    AccountBackupOld,
-    #[serde(rename = "backup-old")]
-    DirectorySnapshotOld,
-    BackupTargetOnFleetHost,
-    BackupTargetUnusable,
-    #[serde(rename = "build-taken-back")]
-    BuildRolledBack,
-    BuildsDiffer,
-    CellClosed,
-    CellDown,
-    CellFailed,
-    CellFull,
-    CertificateExpires,
-    #[serde(rename = "clock-apart")]
-    ClockSkew,
-    ControlPlaneDown,
-    CopiesMissing,
-    DataUnreadable,
-    DeclarationDiffers,
-    DiskFailed,
-    DiskFull,
-    DiskSlow,
-    #[serde(rename = "drill-old")]
-    DrillFailedOrOverdue,
-    #[serde(rename = "endpoint-fails")]
-    EndpointFailing,
-    HeadroomLow,
-    HealthUnknown,
-    HostDown,
-    #[serde(rename = "host-waits")]
-    HostNotReady,
-    HostsDiffer,
-    IndexDamaged,
-    #[serde(rename = "job-fails")]
-    JobFailing,
-    MessagesLost,
-    NodeDown,
-    #[serde(rename = "node-waits")]
-    NodeNotReady,
-    NodeWiped,
-    OperationStuck,
-    #[serde(rename = "probes-fail")]
-    ProbesFailing,
-    QueuesFull,
-    #[serde(rename = "requests-fail")]
-    RequestsFailing,
-    RootKeyUnusable,
-    RouterDown,
-    #[serde(rename = "secrets")]
-    SecretsNeedAttention,
-    StandbyBehind,
-    WorkerDown,
+/// Declares [`ProblemKind`] and the name of each variant.
+macro_rules! problem_kinds {
+    ($($kind:ident = $name:literal,)*) => {
+        /// The type of a problem. Metrics, alerts and runbooks use the same names.
+        #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
+        #[schemars(rename = "Kind")]
+        pub enum ProblemKind {
+            $(#[serde(rename = $name)] $kind,)*
+        }
+
+        impl ProblemKind {
+            pub const ALL: [(Self, &'static str); [$($name),*].len()] = [$((Self::$kind, $name)),*];
+        }
+    };
+}
+
+problem_kinds! {
+    AccountBackupMissing = "account-backup-missing",
+    AccountBackupOld = "account-backup-old",
+    DirectorySnapshotOld = "backup-old",
+    BackupTargetOnFleetHost = "backup-target-on-fleet-host",
+    BackupTargetUnusable = "backup-target-unusable",
+    BuildRolledBack = "build-taken-back",
+    BuildsDiffer = "builds-differ",
+    CellClosed = "cell-closed",
+    CellDown = "cell-down",
+    CellFailed = "cell-failed",
+    CellFull = "cell-full",
+    CertificateExpires = "certificate-expires",
+    ClockSkew = "clock-apart",
+    ControlPlaneDown = "control-plane-down",
+    CopiesMissing = "copies-missing",
+    DataUnreadable = "data-unreadable",
+    DeclarationDiffers = "declaration-differs",
+    DiskFailed = "disk-failed",
+    DiskFull = "disk-full",
+    DiskSlow = "disk-slow",
+    DrillFailedOrOverdue = "drill-old",
+    EndpointFailing = "endpoint-fails",
+    HeadroomLow = "headroom-low",
+    HealthUnknown = "health-unknown",
+    HostDown = "host-down",
+    HostNotReady = "host-waits",
+    HostsDiffer = "hosts-differ",
+    IndexDamaged = "index-damaged",
+    JobFailing = "job-fails",
+    MessagesLost = "messages-lost",
+    NodeDown = "node-down",
+    NodeNotReady = "node-waits",
+    NodeWiped = "node-wiped",
+    OperationStuck = "operation-stuck",
+    ProbesFailing = "probes-fail",
+    QueuesFull = "queues-full",
+    RequestsFailing = "requests-fail",
+    RootKeyUnusable = "root-key-unusable",
+    RouterDown = "router-down",
+    SecretsNeedAttention = "secrets",
+    StandbyBehind = "standby-behind",
+    WorkerDown = "worker-down",
 }
 
 impl ProblemKind {
-    pub const ALL: [(Self, &'static str); 42] = [
-        (Self::AccountBackupMissing, "account-backup-missing"),
-        (Self::AccountBackupOld, "account-backup-old"),
-        (Self::DirectorySnapshotOld, "backup-old"),
-        (Self::BackupTargetOnFleetHost, "backup-target-on-fleet-host"),
-        (Self::BackupTargetUnusable, "backup-target-unusable"),
-        (Self::BuildRolledBack, "build-taken-back"),
-        (Self::BuildsDiffer, "builds-differ"),
-        (Self::CellClosed, "cell-closed"),
-        (Self::CellDown, "cell-down"),
-        (Self::CellFailed, "cell-failed"),
-        (Self::CellFull, "cell-full"),
-        (Self::CertificateExpires, "certificate-expires"),
-        (Self::ClockSkew, "clock-apart"),
-        (Self::ControlPlaneDown, "control-plane-down"),
-        (Self::CopiesMissing, "copies-missing"),
-        (Self::DataUnreadable, "data-unreadable"),
-        (Self::DeclarationDiffers, "declaration-differs"),
-        (Self::DiskFailed, "disk-failed"),
-        (Self::DiskFull, "disk-full"),
-        (Self::DiskSlow, "disk-slow"),
-        (Self::DrillFailedOrOverdue, "drill-old"),
-        (Self::EndpointFailing, "endpoint-fails"),
-        (Self::HeadroomLow, "headroom-low"),
-        (Self::HealthUnknown, "health-unknown"),
-        (Self::HostDown, "host-down"),
-        (Self::HostNotReady, "host-waits"),
-        (Self::HostsDiffer, "hosts-differ"),
-        (Self::IndexDamaged, "index-damaged"),
-        (Self::JobFailing, "job-fails"),
-        (Self::MessagesLost, "messages-lost"),
-        (Self::NodeDown, "node-down"),
-        (Self::NodeNotReady, "node-waits"),
-        (Self::NodeWiped, "node-wiped"),
-        (Self::OperationStuck, "operation-stuck"),
-        (Self::ProbesFailing, "probes-fail"),
-        (Self::QueuesFull, "queues-full"),
-        (Self::RequestsFailing, "requests-fail"),
-        (Self::RootKeyUnusable, "root-key-unusable"),
-        (Self::RouterDown, "router-down"),
-        (Self::SecretsNeedAttention, "secrets"),
-        (Self::StandbyBehind, "standby-behind"),
-        (Self::WorkerDown, "worker-down"),
-    ];
-
     pub fn name(self) -> &'static str {
         Self::ALL.iter().find(|(kind, _)| *kind == self).map_or("", |(_, name)| name)
     }

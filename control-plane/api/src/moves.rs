@@ -9,7 +9,6 @@ use serde::{Deserialize, Serialize};
 #[schemars(rename = "BeginMove")]
 pub struct MoveRequest {
     /// The target cell. If omitted, the eligible cell with the most free capacity is used.
-    #[serde(default)]
     pub to: Option<CellId>,
     /// Checks the move and changes nothing.
     #[serde(default)]
@@ -59,7 +58,6 @@ pub struct AccountMove {
     /// How long the account was not served.
     pub pause_ms: Option<u64>,
     /// Whether the move is a failover. The source was not contacted, and may have changes that the target is missing.
-    #[serde(default)]
     #[serde(rename = "is_failover")]
     pub is_forced_failover: bool,
 }

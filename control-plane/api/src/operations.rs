@@ -136,12 +136,10 @@ pub struct RecoveryStatus {
     pub conflicts: Vec<String>,
     /// The cells that have neither responded nor been written off. While there are any, nothing is deleted and no name
     /// is assigned.
-    #[serde(default)]
     #[serde(rename = "unheard")]
     pub unresponsive_cells: Vec<CellId>,
     /// Whether routers receive the routing table and accounts can fail over. True after `--finish`, even if some cells
     /// have not responded.
-    #[serde(default)]
     #[serde(rename = "publishes")]
     pub publishes_routes: bool,
 }

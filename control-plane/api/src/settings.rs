@@ -27,7 +27,6 @@ pub enum SettingTarget {
 #[serde(deny_unknown_fields)]
 pub struct SetSetting {
     /// `None` removes the target's value.
-    #[serde(default)]
     pub value: Option<Value>,
     /// Fractions of the accounts that get a different value.
     #[serde(default)]
@@ -36,18 +35,15 @@ pub struct SetSetting {
     #[serde(default)]
     pub target: SettingTarget,
     /// The version of the setting that this change is based on. Critical settings require it.
-    #[serde(default)]
     pub expected_version: Option<u64>,
     /// How long each cell is watched before the next one gets the change: 10 to 86,400, 60 by default. 0 changes all
     /// cells at once.
-    #[serde(default)]
     pub bake_seconds: Option<u64>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct RollBackSetting {
-    #[serde(default)]
     pub expected_version: Option<u64>,
 }
 

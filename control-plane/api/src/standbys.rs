@@ -8,9 +8,7 @@ use serde::{Deserialize, Serialize};
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct AddStandby {
-    #[serde(default)]
     pub region: Option<String>,
-    #[serde(default)]
     pub cell: Option<CellId>,
 }
 
@@ -71,7 +69,6 @@ pub struct SyncPoint {
 #[schemars(rename = "BeginFailover")]
 pub struct FailoverRequest {
     /// The cell to fail over to. If omitted, the most up-to-date standby is used.
-    #[serde(default)]
     pub to: Option<CellId>,
     /// Switches immediately, even if the account's cell responds. Changes that have not been copied yet are lost.
     #[serde(default)]

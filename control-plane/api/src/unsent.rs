@@ -52,7 +52,6 @@ pub struct UnsentMergeResult {
     #[serde(rename = "skipped")]
     pub skip_reason: Option<String>,
     /// Whether the version was merged without its public grants, because its bucket blocks them.
-    #[serde(default)]
     #[serde(rename = "has_lost_grants")]
     pub public_grants_removed: bool,
 }
@@ -81,7 +80,6 @@ pub struct UnsentBytes {
 pub struct AbandonedVersions {
     pub versions: Vec<String>,
     /// The number of additional versions that are not listed.
-    #[serde(default)]
     #[serde(rename = "unlisted")]
     pub unlisted_count: usize,
 }

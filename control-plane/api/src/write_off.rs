@@ -26,7 +26,6 @@ pub struct WriteOffImpact {
     pub largest_accounts: Vec<AffectedAccount>,
     /// Copies of the cell's accounts in other cells. They survive the write-off, and an account can fail over to a
     /// complete copy.
-    #[serde(default)]
     pub copies: Vec<AffectedCopy>,
 }
 

@@ -266,11 +266,9 @@ pub struct HostDesiredState {
     #[serde(rename = "router")]
     pub runs_router: bool,
     /// Whether all routers serve only plain HTTP, on all addresses. Absent if that is unknown.
-    #[serde(default)]
     #[serde(rename = "routers_are_unrestricted")]
     pub routers_serve_only_plain_http: Option<bool>,
     pub nodes: Vec<NodeDesiredState>,
-    #[serde(default)]
     pub worker: Option<WorkerSetup>,
     /// The configuration that all hosts share. If it is absent, the host keeps the one that it has.
     #[serde(default, skip_serializing_if = "Option::is_none")]
