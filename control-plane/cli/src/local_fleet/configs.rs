@@ -1,5 +1,7 @@
 //! The configuration files and tokens of a fleet on this machine.
 
+#![expect(clippy::disallowed_methods, reason = "the `json!` macro calls `unwrap`")]
+
 use super::{
     LocalFleetError, certificates, dns,
     layout::{self, FleetLayout},
@@ -8,22 +10,17 @@ use crate::server_code::{LocalEndpointSettings, ProvisionError, endpoints, gener
 use bulkhead_hosting::{
     bootstrap::BootstrapMode,
     endpoint_file,
+    error::HostError,
     files::{create_private_dir, to_toml, write_atomically, write_if_missing},
     limits::DEFAULT_UNDELETE_DAYS,
     process::ProcessManager,
 };
-use bulkhead_model::{
-    Az, NodeId,
-    api::{cell::Member, control_plane::DnsZone},
-};
-use bulkhead_service::{
-    env::Rng,
-    tls::{TlsConfig, TlsFiles},
-};
-use serde::Serialize;
+use bulkhead_model::api::cell::Member;
+use bulkhead_service::env::Rng;
+use serde_json::{Value, json};
 use std::{
     fs,
-    net::{IpAddr, Ipv4Addr, SocketAddr},
+    net::{Ipv4Addr, SocketAddr},
     path::{Path, PathBuf},
 };
 
@@ -33,54 +30,8 @@ pub const REGION: &str = "us-east-1";
 const DOMAINS: [&str; 1] = ["localhost"];
 const WEBSITE_DOMAINS: [&str; 1] = ["s3-website.localhost"];
 
-#[derive(Serialize)]
-struct ControlPlaneConfig<'a> {
-    node: NodeId,
-    az: Az,
-    data: PathBuf,
-    api: SocketAddr,
-    peer: SocketAddr,
-    token_file: PathBuf,
-    machine_token_file: PathBuf,
-    peer_token_file: PathBuf,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    blueprints: Option<&'a Path>,
-    plain_http: bool,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    #[serde(rename = "restore_days")]
-    undelete_days: Option<i64>,
-    #[serde(rename = "apis")]
-    api_addresses: Vec<SocketAddr>,
-    members: Vec<Member>,
-    provision: ProvisionSection<'a>,
-    certification: CertificationConfig,
-    headroom: HeadroomConfig,
-    backup: BackupConfig,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    dns: Option<DnsZone>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    tls: Option<TlsConfig>,
-}
-
-#[derive(Serialize)]
-struct BackupConfig {
-    dir: PathBuf,
-}
-
-#[derive(Serialize)]
-struct CertificationConfig {
-    key_file: PathBuf,
-    waived: bool,
-}
-
 /// The blueprint of a local fleet's cells, unless the user chooses another.
 pub const DEFAULT_BLUEPRINT: &str = "dev";
-
-#[derive(Serialize)]
-struct HeadroomConfig {
-    floor_percent: u64,
-    blueprint: &'static str,
-}
 
 /// The options of `dev up` that go into the configuration.
 #[derive(Debug, Clone, Copy)]
@@ -90,53 +41,6 @@ pub struct ConfigOptions {
     pub headroom_floor_percent: u64,
     /// Whether other machines may use S3 and the tenant pages of the console.
     pub allow_remote_clients: bool,
-}
-
-#[derive(Serialize)]
-struct ProvisionSection<'a> {
-    local: LocalProvisionConfig<'a>,
-}
-
-#[derive(Serialize)]
-struct LocalProvisionConfig<'a> {
-    dir: PathBuf,
-    #[serde(rename = "run")]
-    process_record_dir: PathBuf,
-    binaries: &'a Path,
-    port_base: u16,
-    hosts: &'a [IpAddr],
-    region: &'a str,
-    domains: [&'a str; 1],
-}
-
-#[derive(Serialize)]
-struct RouterConfig<'a> {
-    data: PathBuf,
-    s3: SocketAddr,
-    admin: SocketAddr,
-    control_plane: Vec<SocketAddr>,
-    control_plane_token_file: PathBuf,
-    domains: [&'a str; 1],
-    website_domains: [&'a str; 1],
-    plain_http: bool,
-    console: ConsoleConfig,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    s3_tls: Option<S3TlsConfig>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    tls: Option<TlsConfig>,
-}
-
-#[derive(Serialize)]
-struct S3TlsConfig {
-    listen: SocketAddr,
-    certificates: [TlsFiles; 1],
-}
-
-#[derive(Serialize)]
-struct ConsoleConfig {
-    listen: SocketAddr,
-    plain_http: bool,
-    operator_networks: [IpAddr; 1],
 }
 
 /// Returns the absolute path of the blueprint directory: `requested`, or else `./blueprints` if it contains `dev.toml`.
@@ -191,8 +95,8 @@ pub fn write(
 
     let undelete_days = undelete_days(layout);
     for node in layout.control_plane_nodes() {
-        let config = ControlPlaneConfig { undelete_days, ..control_plane_config(layout, blueprints, options, &node) };
-        write_atomically(&layout.file_path(&format!("{}.toml", node.file_stem)), &to_toml(&config))?;
+        let config = control_plane_config(layout, blueprints, options, undelete_days, &node);
+        write_process_config(layout, &node.file_stem, config)?;
     }
 
     let public_or_local_address = |address: SocketAddr| match options.allow_remote_clients {
@@ -208,25 +112,39 @@ pub fn write(
         layout.listen_ip
     };
 
-    let router = RouterConfig {
-        data: layout.file_path("router-1"),
-        s3: public_or_local_address(layout.router_s3_address()),
-        admin: layout.router_admin_address(),
-        control_plane: layout.control_plane_api_addresses(),
-        control_plane_token_file: layout.file_path("machine.token"),
-        domains: DOMAINS,
-        website_domains: WEBSITE_DOMAINS,
-        plain_http: allows_plain_http(layout),
-        console: ConsoleConfig { listen, plain_http: !listen.ip().is_loopback(), operator_networks: [local_address] },
-        s3_tls: certificates::find_for_s3(&layout.data_dir).map(|certificate| S3TlsConfig {
-            listen: public_or_local_address(layout.router_s3_tls_address()),
-            certificates: [certificate.files],
-        }),
-        tls: layout.mutual_tls_files(),
-    };
+    let s3_tls_address = public_or_local_address(layout.router_s3_tls_address());
+    let s3_tls = certificates::find_for_s3(&layout.data_dir)
+        .map(|certificate| json!({ "listen": s3_tls_address, "certificates": [certificate.files] }));
+    let router = json!({
+        "data": layout.file_path("router-1"),
+        "s3": public_or_local_address(layout.router_s3_address()),
+        "admin": layout.router_admin_address(),
+        "control_plane": layout.control_plane_api_addresses(),
+        "control_plane_token_file": layout.file_path("machine.token"),
+        "domains": DOMAINS,
+        "website_domains": WEBSITE_DOMAINS,
+        "plain_http": allows_plain_http(layout),
+        "console": { "listen": listen, "plain_http": !listen.ip().is_loopback(), "operator_networks": [local_address] },
+        "s3_tls": s3_tls,
+    });
 
     configure_cell_endpoints(layout, options)?;
-    Ok(write_atomically(&layout.file_path("router.toml"), &to_toml(&router))?)
+    Ok(write_process_config(layout, "router", router)?)
+}
+
+/// Writes `config` to `NAME.toml`, together with the fleet's `[tls]` table if it has one.
+pub(super) fn write_process_config(layout: &FleetLayout, name: &str, mut config: Value) -> Result<(), HostError> {
+    config["tls"] = json!(layout.mutual_tls_files());
+    remove_nulls(&mut config);
+    write_atomically(&layout.file_path(&format!("{name}.toml")), &to_toml(&config))
+}
+
+/// Omits the keys that have no value, because TOML has no null.
+fn remove_nulls(value: &mut Value) {
+    if let Value::Object(table) = value {
+        table.retain(|_, value| !value.is_null());
+        table.values_mut().for_each(remove_nulls);
+    }
 }
 
 /// Configures the cell endpoints of existing and future nodes. These are the S3 listeners through which clients reach a
@@ -281,50 +199,47 @@ pub fn allows_plain_http(layout: &FleetLayout) -> bool {
     !layout.listen_ip.is_loopback() && layout.mutual_tls_files().is_none()
 }
 
-fn control_plane_config<'a>(
-    layout: &'a FleetLayout,
-    blueprints: Option<&'a Path>,
+fn control_plane_config(
+    layout: &FleetLayout,
+    blueprints: Option<&Path>,
     options: ConfigOptions,
+    undelete_days: Option<i64>,
     node: &layout::ControlPlaneNode,
-) -> ControlPlaneConfig<'a> {
+) -> Value {
     // All control plane nodes share one directory of process records, so that a new leader finds the processes that the
     // old leader started.
-    let local = LocalProvisionConfig {
-        dir: layout.file_path("cells"),
-        process_record_dir: layout.file_path("run"),
-        binaries: &layout.binary_dir,
-        port_base: layout.first_cell_port(),
-        hosts: &layout.cell_node_ips,
-        region: REGION,
-        domains: DOMAINS,
-    };
+    let local = json!({
+        "dir": layout.file_path("cells"),
+        "run": layout.file_path("run"),
+        "binaries": layout.binary_dir,
+        "port_base": layout.first_cell_port(),
+        "hosts": layout.cell_node_ips,
+        "region": REGION,
+        "domains": DOMAINS,
+    });
 
     let member =
         |node: &layout::ControlPlaneNode| Member { node: node.node, az: node.az.clone(), peer_address: node.peer };
-    ControlPlaneConfig {
-        node: node.node,
-        az: node.az.clone(),
-        data: layout.file_path(&node.file_stem),
-        api: node.api,
-        peer: node.peer,
-        token_file: layout.file_path("admin.token"),
-        machine_token_file: layout.file_path("machine.token"),
-        peer_token_file: layout.file_path("peer.token"),
-        blueprints,
-        plain_http: allows_plain_http(layout),
-        undelete_days: None,
-        api_addresses: layout.control_plane_api_addresses(),
-        members: layout.control_plane_nodes().iter().map(member).collect(),
-        provision: ProvisionSection { local },
-        certification: CertificationConfig {
-            key_file: layout.file_path("certify.key"),
-            waived: options.waive_certification,
-        },
-        headroom: HeadroomConfig { floor_percent: options.headroom_floor_percent, blueprint: DEFAULT_BLUEPRINT },
-        backup: BackupConfig { dir: layout.file_path("backups").join(&node.file_stem) },
-        dns: layout.dns_spec().map(|_| dns::zone()),
-        tls: layout.mutual_tls_files(),
-    }
+    json!({
+        "node": node.node,
+        "az": node.az,
+        "data": layout.file_path(&node.file_stem),
+        "api": node.api,
+        "peer": node.peer,
+        "token_file": layout.file_path("admin.token"),
+        "machine_token_file": layout.file_path("machine.token"),
+        "peer_token_file": layout.file_path("peer.token"),
+        "blueprints": blueprints,
+        "plain_http": allows_plain_http(layout),
+        "restore_days": undelete_days,
+        "apis": layout.control_plane_api_addresses(),
+        "members": Vec::from_iter(layout.control_plane_nodes().iter().map(member)),
+        "provision": { "local": local },
+        "certification": { "key_file": layout.file_path("certify.key"), "waived": options.waive_certification },
+        "headroom": { "floor_percent": options.headroom_floor_percent, "blueprint": DEFAULT_BLUEPRINT },
+        "backup": { "dir": layout.file_path("backups").join(&node.file_stem) },
+        "dns": layout.dns_spec().map(|_| dns::zone()),
+    })
 }
 
 #[cfg(test)]

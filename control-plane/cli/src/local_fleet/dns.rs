@@ -1,29 +1,12 @@
 //! `dev up --dns`: configures the DNS server of a local fleet. The existence of `dns.toml` records that the fleet has
 //! one.
 
-use super::{LocalFleetError, layout::FleetLayout};
-use bulkhead_hosting::{
-    files::{create_private_dir, to_toml, write_atomically},
-    process::ProcessManager,
-    process_record::ProcessRole,
-};
+use super::{LocalFleetError, configs, layout::FleetLayout};
+use bulkhead_hosting::{files::create_private_dir, process::ProcessManager, process_record::ProcessRole};
 use bulkhead_model::api::control_plane::DnsZone;
-use bulkhead_service::tls::TlsConfig;
-use serde::Serialize;
-use std::{net::SocketAddr, path::PathBuf};
+use serde_json::json;
 
 pub const ZONE: &str = "bulkhead.test";
-
-#[derive(Serialize)]
-struct Config {
-    data: PathBuf,
-    listen: [SocketAddr; 1],
-    admin: SocketAddr,
-    control_plane: Vec<SocketAddr>,
-    control_plane_token_file: PathBuf,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    tls: Option<TlsConfig>,
-}
 
 /// Returns the `[dns]` table of the control plane's configuration.
 pub fn zone() -> DnsZone {
@@ -36,6 +19,7 @@ pub fn zone() -> DnsZone {
 }
 
 /// Writes the DNS server's configuration if `is_requested` is set or the fleet already has a DNS server.
+#[expect(clippy::disallowed_methods, reason = "the `json!` macro calls `unwrap`")]
 pub fn configure(layout: &FleetLayout, is_requested: bool) -> Result<(), LocalFleetError> {
     if layout.dns_spec().is_none() {
         if !is_requested {
@@ -50,17 +34,16 @@ pub fn configure(layout: &FleetLayout, is_requested: bool) -> Result<(), LocalFl
         }
     }
 
-    let config = Config {
-        data: layout.file_path("dns-1"),
-        listen: [layout.dns_query_address()],
-        admin: layout.dns_admin_address(),
-        control_plane: layout.control_plane_api_addresses(),
-        control_plane_token_file: layout.file_path("machine.token"),
-        tls: layout.mutual_tls_files(),
-    };
+    let config = json!({
+        "data": layout.file_path("dns-1"),
+        "listen": [layout.dns_query_address()],
+        "admin": layout.dns_admin_address(),
+        "control_plane": layout.control_plane_api_addresses(),
+        "control_plane_token_file": layout.file_path("machine.token"),
+    });
 
     create_private_dir(&layout.data_dir)?;
-    Ok(write_atomically(&layout.file_path("dns.toml"), &to_toml(&config))?)
+    Ok(configs::write_process_config(layout, "dns", config)?)
 }
 
 /// Returns a paragraph for the output of `dev up` that explains how to query the DNS server. Returns an empty string if

@@ -2,28 +2,14 @@
 
 use super::{LocalFleetError, configs, layout::FleetLayout};
 use crate::server_code::is_port_free;
-use bulkhead_hosting::{
-    files::{to_toml, write_atomically},
-    process::{ProcessManager, ProcessSpec},
-};
-use bulkhead_service::tls::TlsConfig;
-use serde::Serialize;
-use std::{net::SocketAddr, path::PathBuf};
+use bulkhead_hosting::process::{ProcessManager, ProcessSpec};
+use serde_json::json;
+use std::net::SocketAddr;
 
 pub const NAME: &str = "worker-1";
 
-#[derive(Serialize)]
-struct Config {
-    name: &'static str,
-    admin: SocketAddr,
-    control_plane: Vec<SocketAddr>,
-    token_file: PathBuf,
-    plain_http: bool,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    tls: Option<TlsConfig>,
-}
-
 /// Writes the worker's configuration. A worker that has run before keeps its port.
+#[expect(clippy::disallowed_methods, reason = "the `json!` macro calls `unwrap`")]
 pub fn configure(layout: &FleetLayout, processes: &ProcessManager) -> Result<ProcessSpec, LocalFleetError> {
     let previous_port = processes.find(NAME)?.and_then(|process| process.addresses.get("admin").map(SocketAddr::port));
     let assigned_addresses: Vec<_> =
@@ -32,15 +18,14 @@ pub fn configure(layout: &FleetLayout, processes: &ProcessManager) -> Result<Pro
     let port = previous_port.or_else(|| layout.worker_ports().find(is_free));
     let admin = SocketAddr::new(layout.listen_ip, port.ok_or(LocalFleetError::PortInUse { port: u16::MAX })?);
 
-    let config = Config {
-        name: NAME,
-        admin,
-        control_plane: layout.control_plane_api_addresses(),
-        token_file: layout.file_path("worker.token"),
-        plain_http: configs::allows_plain_http(layout),
-        tls: layout.mutual_tls_files(),
-    };
+    let config = json!({
+        "name": NAME,
+        "admin": admin,
+        "control_plane": layout.control_plane_api_addresses(),
+        "token_file": layout.file_path("worker.token"),
+        "plain_http": configs::allows_plain_http(layout),
+    });
 
-    write_atomically(&layout.file_path("worker.toml"), &to_toml(&config))?;
+    configs::write_process_config(layout, "worker", config)?;
     Ok(layout.worker_spec(admin))
 }

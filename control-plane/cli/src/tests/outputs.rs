@@ -31,16 +31,8 @@ impl Fixture {
         std::fs::write(data.path().join("admin.token"), "t".repeat(64)).expect("writable");
 
         let address = serve(&env, routes).await;
-        let global_options = GlobalOptions {
-            data: data.path().to_owned(),
-            endpoint: Some(format!("http://{address}")),
-            token_file: None,
-            tls_ca: None,
-            tls_cert: None,
-            tls_key: None,
-            idempotency_key: None,
-        };
-
+        let endpoint = Some(format!("http://{address}"));
+        let global_options = GlobalOptions { endpoint, ..GlobalOptions::for_data_dir(data.path().to_owned()) };
         Self { global_options, _env: env, _data: data }
     }
 
