@@ -3,9 +3,13 @@
 //!
 //! The table is kept apart from the node's main configuration, so that a node starts even if the table is invalid.
 
-use crate::{error::HostError, files::write_atomically};
+use crate::{
+    error::{HostError, io_error_at},
+    files::write_atomically,
+    host_dir::not_found_as_none,
+};
 use std::{
-    fs, io,
+    fs,
     net::SocketAddr,
     path::{Path, PathBuf},
 };
@@ -22,11 +26,7 @@ pub fn path(config_path: &Path) -> PathBuf {
 /// Fails if the file cannot be read.
 pub fn read(config_path: &Path) -> Result<Option<String>, HostError> {
     let file = path(config_path);
-    match fs::read_to_string(&file) {
-        Ok(text) => Ok(Some(text)),
-        Err(reason) if reason.kind() == io::ErrorKind::NotFound => Ok(None),
-        Err(reason) => Err(HostError::File { file, reason }),
-    }
+    not_found_as_none(fs::read_to_string(&file)).map_err(io_error_at(&file))
 }
 
 /// Replaces the file, or removes it if `text` is `None`.

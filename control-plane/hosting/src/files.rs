@@ -33,13 +33,11 @@ pub struct NodeConfig<'a> {
     pub domains: &'a [String],
     pub plain_http: bool,
     pub telemetry: Telemetry<'a>,
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub tls: Option<&'a TlsConfig>,
 }
 
 #[derive(Serialize)]
 pub struct Telemetry<'a> {
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub otlp_endpoint: Option<&'a str>,
 }
 
