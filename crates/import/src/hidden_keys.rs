@@ -5,6 +5,7 @@
 
 use crate::{Error, Result, limits, xl_meta};
 use bulkhead_model::Timestamp;
+use bulkhead_service::durable::not_found_as_none;
 use serde::{Deserialize, Serialize};
 use std::{
     collections::BTreeMap,
@@ -119,6 +120,8 @@ impl Scan<'_> {
     }
 
     /// `path` is the directory's path below the drive. The length of paths limits the recursion.
+    ///
+    /// Any file or directory can disappear, because MinIO keeps running during a scan.
     fn scan(&mut self, directory: &Path, path: &str, is_hidden: bool) -> Result<()> {
         let unreadable = |error| Error::Usage(format!("cannot scan {}: {error}", directory.display()));
         let metadata_file = directory.join(METADATA_FILE);
@@ -127,15 +130,15 @@ impl Scan<'_> {
 
         if let Some((bucket, key)) = object.filter(|_| is_object && is_hidden) {
             let key = key.strip_suffix(TRAILING_SLASH_SUFFIX).map_or_else(|| key.into(), |name| format!("{name}/"));
-            if let Some(versions) = unless_deleted(xl_meta::read_versions(&metadata_file)).map_err(unreadable)? {
+            if let Some(versions) = not_found_as_none(xl_meta::read_versions(&metadata_file)).map_err(unreadable)? {
                 self.write(&Line::Key { bucket: bucket.into(), key, versions })?;
                 self.key_count += 1;
             }
         }
 
-        for entry in unless_deleted(fs::read_dir(directory)).map_err(unreadable)?.into_iter().flatten() {
+        for entry in not_found_as_none(fs::read_dir(directory)).map_err(unreadable)?.into_iter().flatten() {
             let entry = entry.map_err(unreadable)?;
-            if !unless_deleted(entry.file_type()).map_err(unreadable)?.is_some_and(|kind| kind.is_dir()) {
+            if !not_found_as_none(entry.file_type()).map_err(unreadable)?.is_some_and(|kind| kind.is_dir()) {
                 continue;
             }
 
@@ -169,15 +172,7 @@ pub fn scan_drives(drives: &[PathBuf], now: Timestamp, output: &mut dyn Write) -
 }
 
 fn is_file(path: &Path) -> io::Result<bool> {
-    Ok(unless_deleted(fs::metadata(path))?.is_some_and(|metadata| metadata.is_file()))
-}
-
-/// MinIO keeps running during a scan.
-fn unless_deleted<T>(result: io::Result<T>) -> io::Result<Option<T>> {
-    match result {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-        result => result.map(Some),
-    }
+    Ok(not_found_as_none(fs::metadata(path))?.is_some_and(|metadata| metadata.is_file()))
 }
 
 #[cfg(test)]
