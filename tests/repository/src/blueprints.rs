@@ -1,15 +1,9 @@
 //! Checks that every blueprint (cell definition) in the repository is valid, and that Terraform's copies are up to
 //! date.
 
+use crate::tidy::{read, workspace_root};
 use bulkhead_model::Blueprint;
-use std::{
-    fs,
-    path::{Path, PathBuf},
-};
-
-fn workspace_root() -> PathBuf {
-    Path::new("../..").canonicalize().expect("the workspace root exists")
-}
+use std::{fs, path::PathBuf};
 
 fn blueprints() -> Vec<(String, Blueprint)> {
     let entries = fs::read_dir(workspace_root().join("blueprints")).expect("the blueprints directory exists");
@@ -38,10 +32,9 @@ fn every_blueprint_is_valid_and_named_after_its_file() {
 fn terraform_copies_match_blueprints_exactly() {
     let mut checked_count = 0;
     for (file_stem, blueprint) in blueprints().into_iter().filter(|(_, blueprint)| blueprint.machine.is_some()) {
-        let copy = workspace_root().join(format!("terraform/environments/example/blueprints/{file_stem}.json"));
-        let text = fs::read_to_string(&copy).unwrap_or_else(|error| panic!("{}: {error}", copy.display()));
-        let regenerate_command =
-            format!("bulkhead blueprint canonical blueprints/{file_stem}.toml >{}", copy.display());
+        let copy = format!("terraform/environments/example/blueprints/{file_stem}.json");
+        let text = read(&copy);
+        let regenerate_command = format!("bulkhead blueprint canonical blueprints/{file_stem}.toml >{copy}");
         assert_eq!(
             text.trim_end(),
             blueprint.canonical_json(),
@@ -49,9 +42,9 @@ fn terraform_copies_match_blueprints_exactly() {
         );
 
         for test in ["cell", "fleet"] {
-            let test = workspace_root().join(format!("terraform/tests/{test}.tftest.hcl"));
-            let text = fs::read_to_string(&test).expect("UTF-8");
-            assert!(text.contains(&blueprint.hash()), "{} does not contain hash {}", test.display(), blueprint.hash());
+            let test = format!("terraform/tests/{test}.tftest.hcl");
+            let text = read(&test);
+            assert!(text.contains(&blueprint.hash()), "{test} does not contain hash {}", blueprint.hash());
         }
 
         checked_count += 1;

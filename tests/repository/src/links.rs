@@ -1,27 +1,7 @@
 //! Checks the links of all Markdown files, and the pages that code and messages refer to.
 
-use std::{
-    fs,
-    path::{Path, PathBuf},
-};
-
-const ROOT: &str = "../..";
-
-fn files_below(directory: &Path) -> Vec<PathBuf> {
-    let entries = fs::read_dir(directory).expect("a directory").map(|entry| entry.expect("a readable entry"));
-    let source_entries =
-        entries.filter(|entry| entry.file_name() != "target" && !entry.file_name().to_string_lossy().starts_with('.'));
-    source_entries
-        .map(|entry| entry.path())
-        .flat_map(|path| if path.is_dir() { files_below(&path) } else { vec![path] })
-        .collect()
-}
-
-fn read_files(extensions: &[&str]) -> Vec<(PathBuf, String)> {
-    let mut paths = files_below(Path::new(ROOT));
-    paths.retain(|path| extensions.iter().any(|extension| path.extension().is_some_and(|actual| actual == *extension)));
-    paths.into_iter().map(|path| (path.clone(), fs::read_to_string(path).expect("UTF-8"))).collect()
-}
+use crate::tidy::{SourceFile, read, read_files, workspace_root};
+use std::fs;
 
 fn without_code_blocks(page: &str) -> String {
     page.split("```").step_by(2).collect()
@@ -36,9 +16,10 @@ fn anchor(heading: &str) -> String {
     title.chars().filter(|c| c.is_alphanumeric() || "-_".contains(*c)).collect()
 }
 
-fn link_target_exists(source_page: &Path, link: &str) -> bool {
+fn link_target_exists(source_page: &str, link: &str) -> bool {
+    let source_page = workspace_root().join(source_page);
     let (path, section) = link.split_once('#').unwrap_or((link, ""));
-    let file = if path.is_empty() { source_page.to_owned() } else { source_page.with_file_name(path) };
+    let file = if path.is_empty() { source_page } else { source_page.with_file_name(path) };
     let has_section =
         |page: String| without_code_blocks(&page).lines().any(|line| line.starts_with('#') && anchor(line) == section);
     if section.is_empty() { file.exists() } else { fs::read_to_string(file).is_ok_and(has_section) }
@@ -48,10 +29,10 @@ fn link_target_exists(source_page: &Path, link: &str) -> bool {
 fn links_point_to_existing_files_and_sections() {
     let mut link_count = 0;
     let mut broken = Vec::new();
-    for (path, page) in read_files(&["md"]) {
+    for SourceFile { path, text: page } in read_files("", &["md"]) {
         for link in links(&page).iter().filter(|link| !link.contains("://")) {
             link_count += 1;
-            broken.extend((!link_target_exists(&path, link)).then(|| format!("{}: {link}", path.display())));
+            broken.extend((!link_target_exists(&path, link)).then(|| format!("{path}: {link}")));
         }
     }
 
@@ -61,15 +42,12 @@ fn links_point_to_existing_files_and_sections() {
 #[test]
 fn every_page_that_code_refers_to_exists() {
     let mut broken = Vec::new();
-    for (path, text) in read_files(&["rs", "py", "toml", "yml", "tf"]) {
+    for SourceFile { path, text } in read_files("", &["rs", "py", "toml", "yml", "tf"]) {
         let words = text
             .split(|c: char| !c.is_alphanumeric() && !"/.#-_".contains(c))
             .map(|word| word.trim_matches(['.', '/']));
         for link in words.filter(|word| word.starts_with("docs/") && word.contains(".md")) {
-            broken.extend(
-                (!link_target_exists(&Path::new(ROOT).join("README.md"), link))
-                    .then(|| format!("{}: {link}", path.display())),
-            );
+            broken.extend((!link_target_exists("README.md", link)).then(|| format!("{path}: {link}")));
         }
     }
 
@@ -78,12 +56,9 @@ fn every_page_that_code_refers_to_exists() {
 
 #[test]
 fn docs_readme_lists_every_page() {
-    let docs = Path::new(ROOT).join("docs");
-    let listed_pages = links(&fs::read_to_string(docs.join("README.md")).expect("docs/README.md is readable"));
-    let mut unlisted_pages: Vec<_> = read_files(&["md"])
-        .into_iter()
-        .filter_map(|(path, _)| Some(path.strip_prefix(&docs).ok()?.to_str()?.to_owned()))
-        .collect();
+    let listed_pages = links(&read("docs/README.md"));
+    let mut unlisted_pages: Vec<_> =
+        read_files("docs", &["md"]).into_iter().map(|page| page.path.replacen("docs/", "", 1)).collect();
     unlisted_pages
         .retain(|page| page != "README.md" && !page.starts_with("internals/adr/") && !listed_pages.contains(page));
     assert!(unlisted_pages.is_empty(), "docs/README.md does not link to {unlisted_pages:?}");

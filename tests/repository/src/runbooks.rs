@@ -1,16 +1,12 @@
 //! Checks that every health problem and alert has a runbook that gives its meaning, its impact, the steps to take and
 //! how to confirm the fix.
 
+use crate::tidy::read;
 use bulkhead_api::health::ProblemKind;
-use std::{collections::BTreeSet, fs, path::Path};
+use std::collections::BTreeSet;
 
 /// The prefixes of the four parts of a runbook.
 const PART_PREFIXES: [&str; 4] = ["**Meaning:** ", "**Tenant impact:** ", "1. ", "**Resolved when** "];
-
-fn read(file: &str) -> String {
-    let file = Path::new("../..").join(file);
-    fs::read_to_string(&file).unwrap_or_else(|error| panic!("{}: {error}", file.display()))
-}
 
 #[test]
 fn every_problem_and_alert_has_a_four_part_runbook() {

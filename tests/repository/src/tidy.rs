@@ -116,36 +116,42 @@ impl SourceFile {
 
 /// Returns the workspace root, found from the package's directory, in which cargo runs tests. A path fixed at compile
 /// time could be wrong, because another checkout may have built the test binary.
-fn workspace_root() -> PathBuf {
+pub fn workspace_root() -> PathBuf {
     let workspace_root = Path::new("../..").canonicalize().expect("the workspace root exists");
     assert!(workspace_root.join("Cargo.lock").exists(), "{} is not the workspace", workspace_root.display());
     workspace_root
 }
 
-pub fn sources() -> Vec<SourceFile> {
-    let workspace_root = workspace_root();
-    let mut sources = Vec::new();
-    for dir in ["crates", "router", "cell", "control-plane", "loadtest", "bulkhead", "tests"] {
-        collect_sources(&workspace_root, &workspace_root.join(dir), "rs", &mut sources);
-    }
-
-    assert!(sources.len() > 20, "only {} source files were found; the directory traversal is broken", sources.len());
-    sources
+/// Reads a file whose path is relative to the workspace root.
+pub fn read(file: &str) -> String {
+    fs::read_to_string(workspace_root().join(file)).unwrap_or_else(|error| panic!("{file}: {error}"))
 }
 
-fn collect_sources(workspace_root: &Path, dir: &Path, extension: &str, sources: &mut Vec<SourceFile>) {
-    for entry in fs::read_dir(dir).expect("a directory of the workspace is readable") {
-        let path = entry.expect("a directory entry is readable").path();
-        if path.is_dir() {
-            if path.file_name().is_some_and(|name| name != "target") {
-                collect_sources(workspace_root, &path, extension, sources);
-            }
-        } else if path.extension().is_some_and(|actual| actual == extension) {
-            let relative = path.strip_prefix(workspace_root).expect("below the root").to_string_lossy().into_owned();
-            let text = fs::read_to_string(&path).expect("a source is UTF-8");
-            sources.push(SourceFile { path: relative, text });
+/// Reads the files in a directory of the workspace that have one of these extensions. Skips hidden files and builds.
+pub fn read_files(dir: &str, extensions: &[&str]) -> Vec<SourceFile> {
+    let mut files = Vec::new();
+    for entry in fs::read_dir(workspace_root().join(dir)).expect("a directory of the workspace is readable") {
+        let file = entry.expect("a directory entry is readable").path();
+        let name = file.file_name().unwrap_or_default().to_string_lossy();
+        if name == "target" || name.starts_with('.') {
+            continue;
+        }
+
+        let path = Path::new(dir).join(&*name).to_string_lossy().into_owned();
+        if file.is_dir() {
+            files.extend(read_files(&path, extensions));
+        } else if file.extension().is_some_and(|actual| extensions.iter().any(|extension| actual == *extension)) {
+            files.push(SourceFile { text: read(&path), path });
         }
     }
+    files
+}
+
+pub fn sources() -> Vec<SourceFile> {
+    let dirs = ["crates", "router", "cell", "control-plane", "loadtest", "bulkhead", "tests"];
+    let sources: Vec<_> = dirs.into_iter().flat_map(|dir| read_files(dir, &["rs"])).collect();
+    assert!(sources.len() > 20, "only {} source files were found; the directory traversal is broken", sources.len());
+    sources
 }
 
 /// Whether a line of code refers to the crate `name`, as `name::…` or `use name…`. The name must be a whole word.
@@ -162,6 +168,14 @@ fn references_crate(line: &str, name: &str) -> bool {
 #[track_caller]
 pub fn assert_no_violations(rule: &str, violations: &[String]) {
     assert!(violations.is_empty(), "{rule}:\n  {}", violations.join("\n  "));
+}
+
+/// Checks that no line of code satisfies `is_violation` in the files whose path satisfies `is_checked`.
+#[track_caller]
+pub fn assert_no_line(rule: &str, is_checked: impl Fn(&str) -> bool, is_violation: impl Fn(&str) -> bool) {
+    let checked_sources = sources().into_iter().filter(|source| is_checked(&source.path));
+    let violations: Vec<_> = checked_sources.flat_map(|source| source.violating_lines(&is_violation)).collect();
+    assert_no_violations(rule, &violations);
 }
 
 #[test]
@@ -197,9 +211,7 @@ fn each_statement_declares_one_variable() {
     assert!(declares_tuple_of_variables("    let (a, b) = (f(1), 2);"));
     assert!(!declares_tuple_of_variables("    let (a, b) = (0..n).unzip();"));
 
-    let violations: Vec<_> =
-        sources().iter().flat_map(|source| source.violating_lines(declares_tuple_of_variables)).collect();
-    assert_no_violations("declare unrelated variables in separate statements", &violations);
+    assert_no_line("declare unrelated variables in separate statements", |_| true, declares_tuple_of_variables);
 }
 
 #[test]
@@ -232,8 +244,7 @@ fn crates_depend_only_in_the_allowed_direction() {
     let mut violations: Vec<_> =
         crate_dirs.filter(|dir| ALLOWED_DEPENDENCIES.iter().all(|(listed_dir, _)| listed_dir != dir)).collect();
     for (dir, allowed) in ALLOWED_DEPENDENCIES {
-        let manifest =
-            fs::read_to_string(workspace_root().join(dir).join("Cargo.toml")).expect("a crate has a manifest");
+        let manifest = read(&format!("{dir}/Cargo.toml"));
         let dependencies = manifest.lines().filter_map(|line| line.strip_prefix("bulkhead-")?.split(['.', ' ']).next());
         let is_allowed =
             |name: &&str| allowed.iter().flat_map(|names| names.split(' ')).any(|allowed_name| allowed_name == *name);
@@ -247,8 +258,7 @@ fn crates_depend_only_in_the_allowed_direction() {
 fn test_only_dependencies_are_dev_dependencies() {
     let test_helpers = ALLOWED_DEPENDENCIES.map(|(dir, _)| (dir, "index-testing"));
     for (dir, name) in TEST_ONLY_DEPENDENCIES.into_iter().chain(test_helpers) {
-        let manifest =
-            fs::read_to_string(workspace_root().join(dir).join("Cargo.toml")).expect("a crate has a manifest");
+        let manifest = read(&format!("{dir}/Cargo.toml"));
         let mut sections = manifest.split("\n[").filter(|section| !section.starts_with("dev-dependencies]"));
         let dependency = format!("\nbulkhead-{name}");
 
@@ -430,19 +440,20 @@ fn only_the_executable_embeds_the_console_and_the_runbooks() {
 
 #[test]
 fn only_raft_store_crate_uses_raft_and_rocksdb() {
-    let other_sources = sources().into_iter().filter(|source| !source.path.starts_with("crates/raft-store/"));
+    let is_checked = |path: &str| !path.starts_with("crates/raft-store/");
     let uses_restricted_crate = |line: &str| RAFT_STORE_ONLY_CRATES.iter().any(|name| references_crate(line, name));
-    let violations: Vec<_> = other_sources.flat_map(|source| source.violating_lines(uses_restricted_crate)).collect();
-    assert_no_violations("openraft, raft-log and rocksdb are named in crates/raft-store alone", &violations);
+    assert_no_line(
+        "openraft, raft-log and rocksdb are named in crates/raft-store alone",
+        is_checked,
+        uses_restricted_crate,
+    );
 }
 
 #[test]
 fn only_one_file_of_the_cli_uses_the_server() {
     let is_checked = |path: &str| path.starts_with("control-plane/cli/") && !path.ends_with("src/server_code.rs");
-    let cli_sources = sources().into_iter().filter(|source| is_checked(&source.path));
     let uses_server = |line: &str| line.contains("bulkhead_control_plane");
-    let violations: Vec<_> = cli_sources.flat_map(|source| source.violating_lines(uses_server)).collect();
-    assert_no_violations("take types from control-plane/api, and server logic from server_code.rs", &violations);
+    assert_no_line("take types from control-plane/api, and server logic from server_code.rs", is_checked, uses_server);
 }
 
 #[test]
@@ -451,11 +462,9 @@ fn files_are_renamed_only_by_the_durable_module() {
     // because they write nothing that must be durable.
     let exempt_paths = ["crates/service/src/durable.rs", "cell/chunks/src/", "loadtest/", "bulkhead/src/pages.rs"];
     let rename_call = ["fs::", "rename("].concat();
-    let checked_sources =
-        sources().into_iter().filter(|source| !exempt_paths.iter().any(|prefix| source.path.starts_with(prefix)));
-    let violations: Vec<_> =
-        checked_sources.flat_map(|source| source.violating_lines(|line| line.contains(&rename_call))).collect();
-    assert_no_violations("use the module `durable` of crates/service, which also syncs the directory", &violations);
+    let is_checked = |path: &str| !exempt_paths.iter().any(|prefix| path.starts_with(prefix));
+    let renames = |line: &str| line.contains(&rename_call);
+    assert_no_line("use the module `durable` of crates/service, which also syncs the directory", is_checked, renames);
 }
 
 /// Whether a line searches an error text, or compares it with a literal or a constant. An error text is recognised by
@@ -522,27 +531,18 @@ fn unfinished_work_has_an_issue_number() {
 fn nothing_is_stubbed_or_ignored() {
     let forbidden_words = [["to", "do!("].concat(), ["unimple", "mented!("].concat(), ["#[ig", "nore"].concat()];
     let is_stub = |line: &str| forbidden_words.iter().any(|word| line.contains(word.as_str()));
-    let violations: Vec<_> = sources().into_iter().flat_map(|source| source.violating_lines(is_stub)).collect();
-    assert_no_violations("no stubs, no ignored tests", &violations);
+    assert_no_line("no stubs, no ignored tests", |_| true, is_stub);
 }
 
 #[test]
 fn no_code_uses_the_compile_time_manifest_path() {
     let manifest_dir_variable = ["CARGO_MANI", "FEST_DIR"].concat();
-    let violations: Vec<_> = sources()
-        .into_iter()
-        .flat_map(|source| source.violating_lines(|line| line.contains(&manifest_dir_variable)))
-        .collect();
-    assert_no_violations(
-        "a test finds files from its package's directory: another clone may have compiled it",
-        &violations,
-    );
+    let rule = "a test finds files from its package's directory: another clone may have compiled it";
+    assert_no_line(rule, |_| true, |line| line.contains(&manifest_dir_variable));
 }
 
 #[test]
 fn introductory_documents_exist_and_are_short() {
-    let read =
-        |file: &str| fs::read_to_string(workspace_root().join(file)).unwrap_or_else(|error| panic!("{file}: {error}"));
     for (file, lines_max) in [
         ("README.md", 100),
         ("ARCHITECTURE.md", 300),
@@ -569,10 +569,9 @@ fn tests_per_invariant(invariants: &str) -> Vec<Vec<&str>> {
 
 #[test]
 fn every_test_cited_in_invariants_exists() {
-    let invariants =
-        fs::read_to_string(workspace_root().join("docs/internals/invariants.md")).expect("the document exists");
+    let invariants = read("docs/internals/invariants.md");
     let mut sources = sources();
-    collect_sources(&workspace_root(), &workspace_root().join("tests/e2e"), "py", &mut sources);
+    sources.extend(read_files("tests/e2e", &["py"]));
 
     // A test is a function, or a string in a table of cases.
     let mut defined_tests = BTreeSet::new();
@@ -590,10 +589,8 @@ fn every_test_cited_in_invariants_exists() {
 
 #[test]
 fn ci_runs_a_test_for_every_invariant() {
-    let invariants =
-        fs::read_to_string(workspace_root().join("docs/internals/invariants.md")).expect("the document exists");
-    let mut sources = Vec::new();
-    collect_sources(&workspace_root(), &workspace_root().join("tests/e2e"), "py", &mut sources);
+    let invariants = read("docs/internals/invariants.md");
+    let sources = read_files("tests/e2e", &["py"]);
 
     let mut release_tests = BTreeSet::new();
     for SourceFile { text, .. } in &sources {

@@ -1,7 +1,7 @@
 //! Keeps code for old programs from returning. A `Gate` at or below the floor does not compile, so these checks reject
 //! the other ways to write one.
 
-use crate::tidy::{assert_no_violations, sources};
+use crate::tidy::{assert_no_line, assert_no_violations, sources};
 
 /// The files and folders that may depend on any format: `apply`, the codecs, and the code that raises the format.
 const FORMAT_AWARE_NAMES: [&str; 7] =
@@ -33,9 +33,8 @@ fn only_apply_and_the_codecs_compare_formats_without_a_gate() {
     assert!(compares_with_fixed_format("Ok(self.index_format(cell).await? >= Some(QUEUES_INDEX_FORMAT_MIN))"));
     assert!(!compares_with_fixed_format("if replica.format_version() < NEWEST_FORMAT {"));
 
-    let checked = sources().into_iter().filter(|source| !may_compare_formats(&source.path));
-    let violations: Vec<_> = checked.flat_map(|source| source.violating_lines(compares_with_fixed_format)).collect();
-    assert_no_violations("declare a `Gate` in the crate's `upgrade` module", &violations);
+    let rule = "declare a `Gate` in the crate's `upgrade` module";
+    assert_no_line(rule, |path| !may_compare_formats(path), compares_with_fixed_format);
 }
 
 #[test]
