@@ -295,13 +295,7 @@ pub async fn connect(network: Network, from: HostId, to: HostId, port: u16) -> i
 
         machine.runtime.spawn(handler(acceptor_stream));
         let action = MessageAction::Callback(Box::new(move || drop(sender.send(Ok(initiator_stream)))));
-        reply_network.send(Message {
-            from: to,
-            to: from,
-            label: format!("#{number} is connected"),
-            action,
-            connection_and_side: None,
-        });
+        reply_network.send(Message::new(to, from, format!("#{number} is connected"), action));
     });
 
     let on_host_down = Box::new(move || {
@@ -310,13 +304,7 @@ pub async fn connect(network: Network, from: HostId, to: HostId, port: u16) -> i
         }
     });
 
-    network.send(Message {
-        from,
-        to,
-        label,
-        action: MessageAction::StartWork { start, on_host_down },
-        connection_and_side: None,
-    });
+    network.send(Message::new(from, to, label, MessageAction::StartWork { start, on_host_down }));
     match timeout(Duration::from_millis(CONNECT_TIMEOUT_MS), receiver).await {
         Ok(Ok(result)) => result.map_err(io::Error::from),
         Ok(Err(_)) => Err(ErrorKind::ConnectionReset.into()),

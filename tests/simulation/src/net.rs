@@ -101,6 +101,13 @@ pub struct Message {
     pub connection_and_side: Option<(Arc<Connection>, Side)>,
 }
 
+impl Message {
+    /// Creates a message that belongs to no connection.
+    pub fn new(from: HostId, to: HostId, label: String, action: MessageAction) -> Self {
+        Self { from, to, label, action, connection_and_side: None }
+    }
+}
+
 /// A callback that observes every write that a host makes to a connection that it has opened.
 pub type WriteObserver = Box<dyn Fn(HostId, &[u8]) + Send>;
 
@@ -274,15 +281,7 @@ impl NetworkState {
             match message.action {
                 MessageAction::StartWork { on_host_down, .. } if self.rng.below(2) == 0 => {
                     let label = format!("not connected: {}", message.label);
-                    let from = message.to;
-                    let to = message.from;
-                    let message = Message {
-                        from,
-                        to,
-                        label,
-                        action: MessageAction::Callback(on_host_down),
-                        connection_and_side: None,
-                    };
+                    let message = Message::new(message.to, message.from, label, MessageAction::Callback(on_host_down));
                     self.enqueue(message, CONNECT_TIMEOUT_MS);
                 }
                 action => self.held_messages.push(Message { action, ..message }),
@@ -313,7 +312,7 @@ impl NetworkState {
                 let label = format!("#{} breaks", connection.number);
                 let broken_connection = Arc::clone(connection);
                 let action = MessageAction::Callback(Box::new(move || broken_connection.reset(side)));
-                self.enqueue(Message { from, to, label, action, connection_and_side: None }, 1);
+                self.enqueue(Message::new(from, to, label, action), 1);
             }
         }
 
@@ -388,13 +387,7 @@ impl Network {
             }
         });
 
-        self.send(Message {
-            from,
-            to,
-            label,
-            action: MessageAction::StartWork { start, on_host_down },
-            connection_and_side: None,
-        });
+        self.send(Message::new(from, to, label, MessageAction::StartWork { start, on_host_down }));
     }
 
     async fn serve(
@@ -439,7 +432,7 @@ impl Network {
             Err(error) => error.to_string(),
         };
         let callback = Box::new(move || drop(sender.send(result)));
-        self.send(Message { from, to, label, action: MessageAction::Callback(callback), connection_and_side: None });
+        self.send(Message::new(from, to, label, MessageAction::Callback(callback)));
     }
 }
 

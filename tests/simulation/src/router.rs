@@ -80,8 +80,7 @@ impl RouterHost {
             }
         }));
 
-        network
-            .send_after(Message { from: CLIENT_HOST, to: self.id, label, action, connection_and_side: None }, delay_ms);
+        network.send_after(Message::new(CLIENT_HOST, self.id, label, action), delay_ms);
     }
 }
 

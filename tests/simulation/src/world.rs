@@ -361,16 +361,13 @@ impl CellSimulation {
             match (message.action, self.machine(message.to)) {
                 (MessageAction::StartWork { start, .. }, Some(machine)) => start(machine),
                 (MessageAction::StartWork { on_host_down, .. }, None) => {
-                    let from = message.to;
-                    let to = message.from;
                     let label = format!("refused: {}", message.label);
-                    self.network.send(Message {
-                        from,
-                        to,
+                    self.network.send(Message::new(
+                        message.to,
+                        message.from,
                         label,
-                        action: MessageAction::Callback(on_host_down),
-                        connection_and_side: None,
-                    });
+                        MessageAction::Callback(on_host_down),
+                    ));
                 }
                 (MessageAction::Callback(callback), _) => callback(),
             }

@@ -233,15 +233,12 @@ impl SimulatedWorld {
             match (message.action, process) {
                 (MessageAction::StartWork { start, .. }, Some(process)) => start(&process.machine),
                 (MessageAction::StartWork { on_host_down, .. }, None) => {
-                    let from = message.to;
-                    let to = message.from;
-                    self.network.send(Message {
-                        from,
-                        to,
-                        label: "refused".into(),
-                        action: MessageAction::Callback(on_host_down),
-                        connection_and_side: None,
-                    });
+                    self.network.send(Message::new(
+                        message.to,
+                        message.from,
+                        "refused".into(),
+                        MessageAction::Callback(on_host_down),
+                    ));
                 }
                 (MessageAction::Callback(callback), _) => callback(),
             }
