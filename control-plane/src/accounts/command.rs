@@ -13,7 +13,6 @@ pub struct MergeRestrictions {
     pub account: Option<AccountId>,
     pub restrictions: Restrictions,
     /// Whether the account's cell may be missing these restrictions.
-    #[serde(rename = "needs_delivery")]
     pub must_send_to_cell: bool,
 }
 

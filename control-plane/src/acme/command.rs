@@ -6,13 +6,7 @@ use serde::{Deserialize, Serialize};
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum AcmeCommand {
     /// Stores `encrypted_state` under `id` if the current state equals `expected`. Idempotent.
-    ReplaceAcmeState {
-        id: String,
-        #[serde(rename = "seen")]
-        expected: Option<String>,
-        #[serde(rename = "sealed")]
-        encrypted_state: String,
-    },
+    ReplaceAcmeState { id: String, expected: Option<String>, encrypted_state: String },
 }
 
 impl DirectoryCommand for AcmeCommand {

@@ -26,16 +26,13 @@ pub struct SavedWriteOff {
 /// Restores the records from the recovery notes that are newer than the directory's.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RestoreConfiguration {
-    #[serde(rename = "noted_at")]
     pub saved_at: Timestamp,
     pub settings: Vec<SavedSetting>,
     /// The names of buckets that were lost in a write-off, each with the account for which the name is reserved.
-    #[serde(rename = "reserved_names")]
     pub reserved_bucket_names: Vec<(String, AccountId)>,
     /// The last rollout. It determines which build each process must run.
     pub rollout: Option<BuildRollout>,
     /// The written-off cells, whose nodes may come back online with writes that must be saved.
-    #[serde(rename = "written_off")]
     pub written_off_cells: Vec<SavedWriteOff>,
 }
 

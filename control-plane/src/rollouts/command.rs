@@ -13,7 +13,6 @@ pub enum RolloutCommand {
     #[serde(rename = "StepRollout")]
     UpdateRollout {
         next: Box<BuildRollout>,
-        #[serde(rename = "step")]
         step_description: Option<String>,
     },
     PauseRollout,

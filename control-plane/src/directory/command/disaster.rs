@@ -32,7 +32,6 @@ pub enum DisasterRecoveryCommand {
     /// Fails a purge that cannot finish, and leaves the account suspended.
     FailPurge {
         account: AccountId,
-        #[serde(rename = "why")]
         reason: String,
     },
     /// Finishes the drain of an empty cell, unless an account is being restored into the cell.

@@ -45,7 +45,6 @@ pub struct CommandEnvelope<C = Command> {
     #[serde(with = "prefixed")]
     pub command: C,
     /// The caller, for the audit log. `None` in directory format 1.
-    #[serde(rename = "who")]
     pub caller: Option<String>,
 }
 

@@ -12,10 +12,7 @@ pub enum HoldCommand {
     /// Records the cells that the directory's recovery waits for. The hold then continues even after an operator has
     /// run `bulkhead control-plane recovery --finish`.
     #[serde(rename = "AwaitCells")]
-    SetAwaitedCells {
-        #[serde(rename = "unheard")]
-        awaited_cells: BTreeSet<CellId>,
-    },
+    SetAwaitedCells { awaited_cells: BTreeSet<CellId> },
     /// Ends the hold, because every cell has responded or has been written off.
     LiftHold,
     /// Replaces the record of a cell that is not in service, or of which only the name is known. If the given blueprint
@@ -23,20 +20,8 @@ pub enum HoldCommand {
     RecordCell(ImportedCell),
     /// Records that an account has moved to a cell that does not respond. Does nothing unless the account is still at
     /// `expected_epoch`.
-    RelocateAccount {
-        account: AccountId,
-        #[serde(rename = "seen")]
-        expected_epoch: Epoch,
-        to: CellId,
-        epoch: Epoch,
-    },
+    RelocateAccount { account: AccountId, expected_epoch: Epoch, to: CellId, epoch: Epoch },
     /// Records a copy of an account that `cell` has reported. Does nothing unless the account is still at
     /// `expected_epoch`, where `None` means that the directory has no record of the account.
-    RecordCopy {
-        account: AccountId,
-        #[serde(rename = "seen")]
-        expected_epoch: Option<Epoch>,
-        cell: CellId,
-        copy: CopyRecord,
-    },
+    RecordCopy { account: AccountId, expected_epoch: Option<Epoch>, cell: CellId, copy: CopyRecord },
 }

@@ -159,31 +159,26 @@ pub enum Command {
     AdvanceCellState {
         cell: CellId,
         /// The time at which the cell entered the state that the proposer observed.
-        #[serde(rename = "seen")]
         expected_state_entered_at: Timestamp,
         to: CellState,
         /// The progress message to add to the cell's operation.
-        #[serde(rename = "note")]
         progress_message: String,
     },
     /// Stores a verified certificate of a cell, and opens the cell if it was only waiting for the certificate.
     CertifyCell {
         cell: CellId,
-        #[serde(rename = "certified")]
         certificate_summary: CertificateSummary,
         document: String,
     },
     /// Opens a cell without a certificate, because the configuration requires none.
     WaiveCertificate {
         cell: CellId,
-        #[serde(rename = "seen")]
         expected_state_entered_at: Timestamp,
     },
     /// Starts removing a cell. With `delete_record`, its record is then deleted, which frees its name. Otherwise the
     /// cell is retired.
     DismantleCell {
         cell: CellId,
-        #[serde(rename = "forget")]
         delete_record: bool,
     },
     /// Removes the record of a cell whose processes and data were removed.
@@ -241,14 +236,12 @@ pub enum Command {
     #[serde(rename = "BeginIdempotent")]
     BeginIdempotentRequest {
         key: String,
-        #[serde(rename = "request")]
         request_digest: String,
     },
     /// Stores the response to a request. `None` deletes the request, so that it can be retried.
     #[serde(rename = "FinishIdempotent")]
     FinishIdempotentRequest {
         key: String,
-        #[serde(rename = "answer")]
         response: Option<StoredResponse>,
     },
     // The following commands were added in format 3.
@@ -260,25 +253,20 @@ pub enum Command {
     AdvanceSettingRollout {
         setting: String,
         /// The version of the setting that the proposer observed.
-        #[serde(rename = "seen")]
         expected_version: u64,
-        #[serde(rename = "ready")]
         ready_nodes: Option<u64>,
     },
     /// Finishes a rollout that has reached every cell.
     #[serde(rename = "FinishSetting")]
     FinishSettingRollout {
         setting: String,
-        #[serde(rename = "seen")]
         expected_version: u64,
     },
     /// Rolls back the setting's rollout if one is in progress, or else the setting's last change.
     RollBackSetting {
         setting: String,
-        #[serde(rename = "expected")]
         expected_version: Option<u64>,
         /// The reason for an automatic rollback, or `None` if a caller requested the rollback.
-        #[serde(rename = "why")]
         reason: Option<String>,
     },
     /// Stores the text of a blueprint that cells were requested with. The blueprint's file may change later, or differ
@@ -292,9 +280,7 @@ pub enum Command {
     /// Superseded by `PlaceAccountWithReservation`.
     #[serde(rename = "PlaceAccountWithin")]
     PlaceAccountWithDefaultQuotas {
-        #[serde(rename = "place")]
         placement: PlaceAccount,
-        #[serde(rename = "defaults")]
         default_quotas: Vec<Quota>,
     },
     // The following commands were added in format 6.
@@ -310,9 +296,7 @@ pub enum Command {
     /// `default_quotas` has one entry for each candidate, for the values that the account's quota does not set.
     #[serde(rename = "PlaceAccountReserving")]
     PlaceAccountWithReservation {
-        #[serde(rename = "place")]
         placement: PlaceAccount,
-        #[serde(rename = "defaults")]
         default_quotas: Vec<Quota>,
         reserved: ResourceAmounts,
     },
@@ -333,14 +317,12 @@ pub enum Command {
     SetReservation {
         account: AccountId,
         reserved: ResourceAmounts,
-        #[serde(rename = "others")]
         other_accounts_usage: ResourceAmounts,
     },
     /// Marks an account as deleted. Its data is kept for `undelete_window_seconds`, during which the account can be
     /// undeleted.
     SoftDeleteAccount {
         account: AccountId,
-        #[serde(rename = "keep_seconds")]
         undelete_window_seconds: u64,
     },
     /// Undeletes an account and returns it to its previous state.
@@ -357,7 +339,6 @@ pub enum Command {
     WriteOffCell {
         cell: CellId,
         /// The progress message to add to the cell's operation. It gives the number of lost accounts and buckets.
-        #[serde(rename = "note")]
         progress_message: String,
     },
     /// Superseded by `DisasterRecoveryCommand::WriteOffAccounts`.
@@ -374,7 +355,6 @@ pub enum Command {
     /// Adds an audit entry for a change that was made outside the directory, such as in a cell.
     #[serde(rename = "NoteChange")]
     RecordAuditEntry {
-        #[serde(rename = "what")]
         action: String,
         target: String,
     },
@@ -388,7 +368,6 @@ pub enum Command {
     #[serde(rename = "NoteProbes")]
     RecordProbeResults {
         cell: CellId,
-        #[serde(rename = "note")]
         results: ProbeResults,
     },
 }
@@ -400,7 +379,6 @@ pub struct SetSetting {
     /// `None` removes the configured value.
     pub to: Option<SettingValue>,
     /// The version of the setting that the caller observed. `None` skips the check.
-    #[serde(rename = "expected")]
     pub expected_version: Option<u64>,
     pub bake_seconds: u64,
 }
@@ -409,7 +387,6 @@ pub struct SetSetting {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CandidateCell {
     pub cell: CellId,
-    #[serde(rename = "seen")]
     pub usage: ResourceAmounts,
 }
 
@@ -422,12 +399,10 @@ pub struct PlaceAccount {
     pub limits: AccountLimits,
     pub quota: Quota,
     pub regions: Vec<String>,
-    #[serde(rename = "apart")]
     pub anti_affinity_group: Option<String>,
     /// The candidate cells, in the order in which the placement hash ring yields them.
     pub candidates: Vec<CandidateCell>,
     /// The other cells, each with the reason why it is not a candidate. Recorded with the account.
-    #[serde(rename = "left_out")]
     pub excluded_cells: Vec<(CellId, String)>,
 }
 

@@ -14,47 +14,33 @@ use serde::{Deserialize, Serialize};
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RecoveryStep {
     /// Sets the fleet's identity, unless the directory already has one.
-    #[serde(rename = "Found")]
     InitialiseFleet { fleet: FleetId },
     /// Starts filling an empty directory from the snapshot with this hash, or from the cells alone if `snapshot_hash`
     /// is `None`.
-    #[serde(rename = "Begin")]
-    StartRecovery {
-        fleet: FleetId,
-        #[serde(rename = "copy")]
-        snapshot_hash: Option<String>,
-    },
+    StartRecovery { fleet: FleetId, snapshot_hash: Option<String> },
     /// Imports rows of the snapshot.
-    #[serde(rename = "Import")]
     ImportSnapshotRows { rows: Vec<ImportedRow> },
     /// Records that all rows of the snapshot have been imported.
     FinishImport,
     /// Marks the directory as out of date and starts a recovery. Proposed when the cells hold records that are missing
     /// from the directory, because the directory was restored from older data.
-    #[serde(rename = "Doubt")]
     MarkOutOfDate,
     /// Records a cell that is missing from the directory, or that the directory has in an earlier state.
-    #[serde(rename = "AdoptCell")]
     ImportCell(ImportedCell),
     /// Imports the accounts of a cell. For accounts that already exist, imports newer access keys, limits and settings.
     /// Skips anything that belongs to another account or cell.
-    #[serde(rename = "AdoptAccounts")]
     ImportAccounts { cell: CellId, accounts: Vec<ImportedAccount> },
     /// Imports buckets. Skips names that belong to other accounts.
-    #[serde(rename = "AdoptBuckets")]
     ImportBuckets { buckets: Vec<ImportedBucket> },
     /// Removes bucket names that the cells do not have. Only during a recovery.
     DropBuckets { buckets: Vec<(String, ClaimId)> },
     /// Removes access keys and accounts that the cells do not have. Only during a recovery.
-    #[serde(rename = "DropAccounts")]
     DropKeysAndAccounts { keys: Vec<AccessKeyId>, accounts: Vec<AccountId> },
     /// Ends the comparison with the cells, so that the routing table is published. If the directory has a hold, the
     /// recovery continues until that is released. `last_claim` is the highest id of a bucket name reservation that any
     /// cell has seen. Ids up to it are never issued again.
-    #[serde(rename = "Trust")]
     FinishComparison { last_claim: ClaimId },
     /// Raises the routing table's version, because a router already has a later version than the directory.
-    #[serde(rename = "SkipVersions")]
     AdvanceRoutingVersion { to: u64 },
 }
 
@@ -77,11 +63,9 @@ pub struct ImportedCell {
     pub capacity: ResourceAmounts,
     pub nodes: Vec<CellNode>,
     /// The highest node id that may have been used.
-    #[serde(rename = "last_node")]
     pub last_node_id: NodeId,
     pub created: Timestamp,
     /// Whether the configuration exempts the cell from needing a certificate.
-    #[serde(rename = "waived")]
     pub is_certificate_waived: bool,
 }
 

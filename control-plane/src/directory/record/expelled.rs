@@ -10,7 +10,6 @@ use serde::{Deserialize, Serialize};
 pub struct ExpelledNode {
     /// Distinguishes the cell from a later one of the same name.
     pub cell_created: Timestamp,
-    #[serde(rename = "writes")]
     pub unsent_writes_state: ExpelledWriteRecovery,
     /// The number of times that a recovery or failover has lost changes of some account since the node was expelled.
     /// The result of a search of the node for unsaved writes is ignored if this number changed during the search.
@@ -21,11 +20,9 @@ pub struct ExpelledNode {
 pub enum ExpelledWriteRecovery {
     /// No search of the node for unsaved writes has finished yet.
     Pending,
-    #[serde(rename = "Failed")]
     Incomplete {
         /// The accounts whose writes remain to be saved. `None` means all accounts.
         accounts: Option<Vec<AccountId>>,
-        #[serde(rename = "why")]
         reason: String,
     },
     /// The cells that now serve the accounts have confirmed that they have all of the node's writes.

@@ -43,14 +43,12 @@ pub enum MovePurpose {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CopyRecord {
     /// The account's epoch when the copy was created. See [`bulkhead_transfer::AccountPresence::Copy`].
-    #[serde(rename = "began")]
     pub start_epoch: Epoch,
     /// The time at which the copy is deleted, provided that the cell that serves the account then has all of its data.
-    #[serde(rename = "until")]
     pub expires_at: Timestamp,
     pub state: CopyState,
     /// The error that prevents the copy from being kept up to date or from being deleted.
-    #[serde(rename = "trouble", with = "legacy::optional_reason")]
+    #[serde(with = "legacy::optional_reason")]
     pub last_error: Option<Reason>,
     /// Set if the copy is a standby, which is kept up to date permanently. `expires_at` is then ignored.
     pub standby: Option<Standby>,
@@ -59,7 +57,6 @@ pub struct CopyRecord {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Standby {
     pub phase: StandbyPhase,
-    #[serde(rename = "in_sync")]
     pub sync_point: Option<SyncPoint>,
 }
 

@@ -10,7 +10,6 @@ use std::net::SocketAddr;
 pub struct WorkerRecord {
     /// `None` for a worker that runs on the same machine as the control plane.
     pub region: Option<String>,
-    #[serde(rename = "admin")]
     pub admin_address: SocketAddr,
     pub build: String,
     pub down_since: Option<Timestamp>,
@@ -18,10 +17,8 @@ pub struct WorkerRecord {
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StalledReplication {
-    #[serde(rename = "accounts")]
     pub account_count: u64,
     /// The first few accounts, each with its error.
-    #[serde(rename = "listed")]
     pub account_errors: Vec<(AccountId, String)>,
 }
 

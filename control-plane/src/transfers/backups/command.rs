@@ -16,7 +16,6 @@ pub enum BackupCommand {
     /// are added later.
     SetBackupScope {
         scope: BackupScope,
-        #[serde(rename = "is_wanted")]
         is_enabled: bool,
     },
     /// Enables scheduled backups of each account, and makes the first one due now.
@@ -31,11 +30,8 @@ pub enum BackupCommand {
     #[serde(rename = "NoteBackup")]
     RecordBackupResult {
         account: AccountId,
-        #[serde(rename = "seen")]
         expected_due_at: Timestamp,
-        #[serde(rename = "ended")]
         result: Result<BackupPoint, String>,
-        #[serde(rename = "next")]
         next_due_at: Timestamp,
     },
     /// Deletes the backup record of an account that no longer exists, or whose backups are stopped.
@@ -47,7 +43,6 @@ pub enum BackupCommand {
     /// `destination` is the cell that receives the restored copy, and that copy's starting epoch.
     BeginRestore {
         restore: BackupRestore,
-        #[serde(rename = "copy")]
         destination: Option<(CellId, Epoch)>,
     },
     /// Records the progress of the restore that started at `started_at`. If `is_final` is set, the restore is marked as
@@ -55,16 +50,13 @@ pub enum BackupCommand {
     #[serde(rename = "NoteRestore")]
     RecordRestoreProgress {
         account: AccountId,
-        #[serde(rename = "began")]
         started_at: Timestamp,
         outcome: RestoreOutcome,
-        #[serde(rename = "ends")]
         is_final: bool,
     },
     /// Records why no drill (test restore) could start.
     #[serde(rename = "RefuseDrill")]
     RecordDrillStartFailure {
-        #[serde(rename = "why")]
         reason: String,
     },
     /// Marks the account's backup as unusable, and makes the next one due now.

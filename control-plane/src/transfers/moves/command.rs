@@ -11,38 +11,15 @@ use serde::{Deserialize, Serialize};
 pub enum MoveCommand {
     /// Reserves capacity in the cell `to` and starts a move. `observed_load` is the load measured in that cell, and
     /// `stored_usage` is the number of bytes and objects that the account stores.
-    BeginMove {
-        account: AccountId,
-        to: CellId,
-        #[serde(rename = "seen")]
-        observed_load: ResourceAmounts,
-        #[serde(rename = "holds")]
-        stored_usage: ResourceAmounts,
-    },
+    BeginMove { account: AccountId, to: CellId, observed_load: ResourceAmounts, stored_usage: ResourceAmounts },
     /// Records why a drain cannot move an account.
     #[serde(rename = "RefuseMove")]
-    RecordMoveRejection {
-        account: AccountId,
-        #[serde(rename = "why")]
-        reason: String,
-    },
+    RecordMoveRejection { account: AccountId, reason: String },
     /// Applies an event to a move, if [`bulkhead_transfer::Move::apply_event`] allows it. After the move, the source
     /// cell keeps its copy for `copy_retention_seconds`.
-    AdvanceMove {
-        account: AccountId,
-        #[serde(rename = "seen")]
-        expected_epoch: Epoch,
-        event: MoveEvent,
-        #[serde(rename = "keep_seconds")]
-        copy_retention_seconds: u64,
-    },
+    AdvanceMove { account: AccountId, expected_epoch: Epoch, event: MoveEvent, copy_retention_seconds: u64 },
     #[serde(rename = "NoteMove")]
-    RecordMoveProgress {
-        account: AccountId,
-        #[serde(rename = "trouble")]
-        last_error: Option<String>,
-        expected_pause_ms: Option<u64>,
-    },
+    RecordMoveProgress { account: AccountId, last_error: Option<String>, expected_pause_ms: Option<u64> },
     /// Deletes the records of moves that have ended.
     #[serde(rename = "ForgetMoves")]
     DeleteMoveRecords { accounts: Vec<AccountId> },
@@ -53,24 +30,17 @@ pub enum MoveCommand {
     RecordCopyState {
         account: AccountId,
         cell: CellId,
-        #[serde(rename = "began")]
         copy_epoch: Epoch,
         state: CopyState,
-        #[serde(rename = "trouble", with = "legacy::optional_reason")]
+        #[serde(with = "legacy::optional_reason")]
         last_error: Option<Reason>,
     },
     /// Deletes the record of the copy that started at `copy_epoch`, after its cell has deleted the data.
     #[serde(rename = "ForgetCopy")]
-    DeleteCopyRecord {
-        account: AccountId,
-        cell: CellId,
-        #[serde(rename = "began")]
-        copy_epoch: Epoch,
-    },
+    DeleteCopyRecord { account: AccountId, cell: CellId, copy_epoch: Epoch },
     /// Closes a cell and starts moving its accounts out.
     BeginDrain { cell: CellId },
-    /// Ends the drain of a cell that is empty or has been reopened. Superseded by
-    /// `DisasterRecoveryCommand::FinishDrain`.
+    /// Superseded by `DisasterRecoveryCommand::FinishDrain`.
     EndDrain { cell: CellId },
 }
 
