@@ -20,7 +20,7 @@ use crate::{
     dispatch::{ControlPlaneLocation, Dispatcher},
     http::{access::ConfiguredTokens, sessions::Sessions},
     limits::sessions::DEFAULT_SESSION_MINUTES,
-    machine::DirectoryMachine,
+    machine::{DirectoryMachine, tests::cell_id},
     placement::plan::headroom::declared_capacity,
     provision::{
         ProvisionConfig, Provisioner,
@@ -31,7 +31,7 @@ use crate::{
 use axum::{Router, body::Body};
 use bulkhead_api::{CellNode, CellState, certificate::SigningKey};
 use bulkhead_model::{
-    AccountId, Blueprint, CellId, NodeId,
+    AccountId, Blueprint, NodeId,
     api::{
         cell::Member,
         control_plane::{FleetProcess, ResourceAmounts},
@@ -144,7 +144,7 @@ impl ControlPlaneFixture {
 
     /// Adds a certified cell. All cells share the same simulated admin API.
     pub async fn add_cell(&self, name: &str, region: &str, account_capacity: u64) {
-        let cell: CellId = name.parse().expect("a valid name");
+        let cell = cell_id(name);
         let az = "az-a".parse().expect("a valid name");
         let node = CellNode { node: NodeId(1), az, s3: loopback(), admin: self.cell_admin_address, peer: loopback() };
         let cell_dir = self.cells_dir().join(name);
@@ -170,11 +170,9 @@ impl ControlPlaneFixture {
 
     /// Changes the state of a cell.
     pub async fn set_cell_state(&self, name: &str, to: CellState) {
-        let cell: CellId = name.parse().expect("a valid name");
-        let state_entered_at = self.cell_record(name).state_entered_at;
         self.propose(Command::AdvanceCellState {
-            cell,
-            expected_state_entered_at: state_entered_at,
+            cell: cell_id(name),
+            expected_state_entered_at: self.cell_record(name).state_entered_at,
             to,
             progress_message: "moved by a test".into(),
         })
@@ -184,12 +182,7 @@ impl ControlPlaneFixture {
     /// A valid certificate for a simulated cell.
     pub fn certificate(&self, name: &str) -> String {
         let hash = Blueprint::parse(BLUEPRINT).expect("valid").hash();
-        signed_document(passing_statement(
-            &name.parse().expect("a valid name"),
-            &hash,
-            BUILD,
-            self.cx.env.clock.wall_time(),
-        ))
+        signed_document(passing_statement(&cell_id(name), &hash, BUILD, self.cx.env.clock.wall_time()))
     }
 
     /// Records a certificate as if it had passed verification.
@@ -210,8 +203,12 @@ impl ControlPlaneFixture {
 
     /// A cell's record.
     pub fn cell_record(&self, name: &str) -> crate::directory::record::Cell {
-        let cell: CellId = name.parse().expect("a valid name");
-        self.cx.directory.local_cell(&cell).expect("readable").expect("requested")
+        self.cx.directory.local_cell(&cell_id(name)).expect("readable").expect("requested")
+    }
+
+    /// Lets the cell monitor observe a cell once.
+    pub async fn observe_cell(&self, name: &str) {
+        self.cx.cell_monitor.observe(&self.cx.cell_admin, &cell_id(name), &self.cell_record(name)).await;
     }
 
     pub async fn propose(&self, command: impl Into<Proposal>) {
@@ -327,6 +324,15 @@ pub fn account_request(name: &str, extra_fields: Value) -> Value {
     fields.into()
 }
 
+pub fn error_message(response: &Value) -> &str {
+    response["message"].as_str().unwrap_or_default()
+}
+
+#[track_caller]
+pub fn assert_message_contains(response: &Value, expected: &str) {
+    assert!(error_message(response).contains(expected), "{response}");
+}
+
 fn build_api_router(cx: &Context, routing_publisher: &Arc<RoutingPublisher>) -> Router {
     crate::server::build_api_router(cx.clone(), Arc::clone(routing_publisher), test_tokens(&cx.env))
 }
@@ -399,6 +405,6 @@ pub fn provisioner(config: LocalConfig, temp_dir: &std::path::Path, directory: &
     )
 }
 
-fn loopback() -> SocketAddr {
+pub fn loopback() -> SocketAddr {
     ([127, 0, 0, 1], 0).into()
 }

@@ -1,7 +1,7 @@
 //! Reads from expelled nodes: nodes that a cell recovery has excluded, and that may hold writes which the cell has
 //! lost. Each call names one such node; calls to the cell as a whole never reach them.
 
-use super::{CellAdminClient, CellError, tickets::TransferAccess};
+use super::{CellAdminClient, CellError, tickets::TransferAccess, transient_failure};
 use bulkhead_model::{AccountId, CellId, NodeId, Timestamp};
 use bulkhead_transfer::{
     CellClient,
@@ -73,8 +73,4 @@ impl CellAdminClient {
         let address = self.admin_address_of(cell, node).map_err(transient_failure)?;
         self.get_from_node(cell, address, EXPELLED_KEY).await.map_err(transient_failure)
     }
-}
-
-fn transient_failure(error: CellError) -> TransferFailure {
-    TransferFailure::Transient(error.to_string())
 }

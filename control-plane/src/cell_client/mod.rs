@@ -41,6 +41,7 @@ use bulkhead_service::{
     delegation::KeyPair,
     tls::TransportSecurity,
 };
+use bulkhead_transfer::call::TransferFailure;
 use disks::NodeStorageResponse;
 use futures::{
     FutureExt as _, StreamExt as _,
@@ -549,4 +550,9 @@ fn cell_error(cell: &CellId, error: ClientError) -> CellError {
             CellError::Rejected { cell, status, code: error.code, reason: error.message }
         }
     }
+}
+
+/// Wraps an error after which a transfer is retried.
+pub fn transient_failure(error: impl ToString) -> TransferFailure {
+    TransferFailure::Transient(error.to_string())
 }

@@ -4,7 +4,7 @@
 //! Every failure here is reported as transient, so that the transfer is retried: a failure to get a key does not
 //! indicate a problem with the account's data.
 
-use super::{CellAdminClient, CellError, cell_error};
+use super::{CellAdminClient, CellError, cell_error, transient_failure};
 use crate::directory::{DirectoryError, read};
 use crate::limits::{CELL_CALL_TIMEOUT, PUBLIC_KEY_CACHE_TTL};
 use bulkhead_model::{AccountId, CellId, Timestamp};
@@ -207,10 +207,6 @@ impl CellAdminClient {
 
 fn out_of_service_error(cell: &CellId) -> CellError {
     CellError::Unreachable { cell: cell.clone(), reason: "it is out of service".into() }
-}
-
-fn transient_failure(error: CellError) -> TransferFailure {
-    TransferFailure::Transient(error.to_string())
 }
 
 #[cfg(test)]

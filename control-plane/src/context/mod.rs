@@ -16,7 +16,10 @@ pub mod process_reports;
 pub mod task_pool;
 
 use crate::{
-    cell_client::CellAdminClient, certification::CertificateVerifier, directory::Directory, dispatch::Dispatcher,
+    cell_client::CellAdminClient,
+    certification::CertificateVerifier,
+    directory::{Directory, DirectoryError, command::Proposal},
+    dispatch::Dispatcher,
     provision::Provisioner,
 };
 use bulkhead_model::NodeId;
@@ -60,4 +63,18 @@ pub struct Context {
     pub health: HealthState,
     /// The addresses at which the control plane serves its API.
     pub api_addresses: Vec<SocketAddr>,
+}
+
+impl Context {
+    /// Proposes a command whose result is not needed.
+    pub async fn propose(&self, command: impl Into<Proposal>) -> Result<(), DirectoryError> {
+        self.directory.propose(command).await.map(drop)
+    }
+
+    /// Like [`Self::propose`], and then wakes the controllers, so that they act on the change at once.
+    pub async fn propose_and_wake(&self, command: impl Into<Proposal>) -> Result<(), DirectoryError> {
+        self.directory.propose(command).await?;
+        self.controller_wakeup.notify_waiters();
+        Ok(())
+    }
 }

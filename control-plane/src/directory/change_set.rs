@@ -11,10 +11,8 @@ use super::{
     keys, read,
     reason::Reason,
     record::{
-        AccessKeyRecord, Account, AuditRecord, BlueprintRecord, BucketRecord, Cell, CertificateRecord, Counters,
-        DirectoryMeta, EmailOwner, IdempotencyKey, IdempotentRequest, OperationRecord, RoutingChangeRecord,
-        TokenRecord,
-        disaster_recovery::WrittenOffAccount,
+        AccessKeyRecord, Account, AuditRecord, BlueprintRecord, BucketRecord, Cell, Counters, DirectoryMeta,
+        EmailOwner, IdempotencyKey, IdempotentRequest, OperationRecord, RoutingChangeRecord, TokenRecord,
         fleet::{DirectoryHold, FleetRecord},
         hosts::{HostRecord, RemovedHost},
         moves::{CopyRecord, Drain, MoveRecord},
@@ -27,7 +25,8 @@ use crate::limits::{
 };
 use bulkhead_api::{OperationKind, OperationState, OperationStep, Role};
 use bulkhead_model::{
-    AccessKeyId, AccountId, CellId, HostName, Timestamp, api::control_plane::AccountState, routing, tagged::Tagged,
+    AccessKeyId, AccountId, CellId, Epoch, HostName, Timestamp, api::control_plane::AccountState, routing,
+    tagged::Tagged,
 };
 use bulkhead_raft_store::{Mutation, StateColumnFamily, StateReader, StoreError};
 use serde::Serialize;
@@ -148,14 +147,6 @@ impl<'a> ChangeSet<'a> {
         Ok(())
     }
 
-    pub fn put_written_off_account(&mut self, id: AccountId, record: &WrittenOffAccount) {
-        self.put(keys::WRITTEN_OFF, keys::account(id), record);
-    }
-
-    pub fn put_written_off_bucket(&mut self, id: AccountId, name: &str) {
-        self.put(keys::WRITTEN_OFF, keys::written_off_bucket(id, name), &());
-    }
-
     /// Stores an account without an audit entry. Used when its number of bucket names has changed, because the audit
     /// log does not cover a tenant's own changes.
     pub fn put_account_without_audit(&mut self, id: AccountId, record: &Account) {
@@ -218,10 +209,6 @@ impl<'a> ChangeSet<'a> {
             if record.state.is_finished() { (finished_key, running_key) } else { (running_key, finished_key) };
         self.delete(keys::META, other_key);
         self.put(keys::META, key, record);
-    }
-
-    pub fn delete_finished_move(&mut self, id: AccountId) {
-        self.delete(keys::META, keys::finished_move(id));
     }
 
     /// Stores or deletes the record of an account's copy in a cell. Only changes of its state are audited.
@@ -297,20 +284,12 @@ impl<'a> ChangeSet<'a> {
         }
     }
 
-    pub fn put_certificate(&mut self, id: &CellId, document: String) {
-        self.put(keys::CERTIFICATES, keys::cell(id), &CertificateRecord { document });
-    }
-
     pub fn put_blueprint(&mut self, hash: &str, text: String) {
         self.put(keys::BLUEPRINTS, hash.into(), &BlueprintRecord { text });
     }
 
     pub fn put_bucket(&mut self, name: &str, record: &BucketRecord) {
         self.put(keys::BUCKETS, name.into(), record);
-    }
-
-    pub fn delete_bucket(&mut self, name: &str) {
-        self.delete(keys::BUCKETS, name.into());
     }
 
     pub fn put_anti_affinity(&mut self, group: &str, cell: &CellId) {
@@ -383,6 +362,12 @@ impl<'a> ChangeSet<'a> {
         if let Some(expired) = version.checked_sub(ROUTING_CHANGES_KEPT).filter(|&expired| expired > 0) {
             self.delete(keys::ROUTING_CHANGES, keys::routing_change(expired));
         }
+    }
+
+    /// Tells the routers which cell serves an account.
+    pub fn publish_account_route(&mut self, account: AccountId, cell: CellId, epoch: Epoch) {
+        let route = routing::AccountRoute { cell, epoch };
+        self.publish_routing_change(&routing::RoutingChange::Account { account, route });
     }
 
     /// Deletes all stored routing changes.

@@ -7,7 +7,7 @@ use super::{
     worker_selection::{DeclinedWorkers, JobTopology},
 };
 use crate::{
-    cell_client::tickets::TransferAccess,
+    cell_client::{tickets::TransferAccess, transient_failure},
     directory::{AccountWatch, read, rules::cell},
     limits::workers::TICKET_RETRY_PAUSE,
 };
@@ -44,10 +44,6 @@ enum JobLocation {
 struct ChangeWatches {
     directory: AccountWatch,
     workers: watch::Receiver<ConnectionTable>,
-}
-
-fn transient_failure(error: impl ToString) -> TransferFailure {
-    TransferFailure::Transient(error.to_string())
 }
 
 impl JobRunner {

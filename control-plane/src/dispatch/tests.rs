@@ -6,7 +6,7 @@ use crate::{
     dispatch::{Job, JobUpdate, connections::WorkerConnections},
     http::access::ConfiguredTokens,
     routing::publisher::RoutingPublisher,
-    testing::{self, ADMIN_TOKEN, ControlPlaneFixture, MACHINE_TOKEN},
+    testing::{self, ADMIN_TOKEN, ControlPlaneFixture, MACHINE_TOKEN, loopback},
     transfers::workers::endpoints,
 };
 use bulkhead_model::{AccountId, Timestamp};
@@ -50,10 +50,6 @@ impl Task for IdentifyWorker {
         (task_context.report_progress)(task_context.env.clock.wall_time().0);
         std::future::pending().boxed()
     }
-}
-
-fn loopback() -> SocketAddr {
-    ([127, 0, 0, 1], 0).into()
 }
 
 fn poll_request(instance_id: u64, connection_id: Option<u64>) -> WorkerPoll {
@@ -132,6 +128,11 @@ impl TestFleet {
     }
 }
 
+#[track_caller]
+fn assert_transient_failure(result: Result<JobUpdate<u64>, TransferFailure>, expected: &str) {
+    assert!(matches!(&result, Err(TransferFailure::Transient(reason)) if reason.contains(expected)), "{result:?}");
+}
+
 #[tokio::test]
 async fn job_runs_in_allowed_region_and_prefers_target_region() {
     let fleet = TestFleet::start().await;
@@ -140,11 +141,7 @@ async fn job_runs_in_allowed_region_and_prefers_target_region() {
     fleet.add_worker(1, "us-east-1", TASK_KINDS).await;
     assert_eq!(timeout(TIMEOUT, job.next_update()).await, Ok(Ok(JobUpdate::Progress(1))));
 
-    let result = fleet.job(&["c2"]).next_update().await;
-    assert!(
-        matches!(&result, Err(TransferFailure::Transient(reason)) if reason.contains("regions (eu)")),
-        "{result:?}"
-    );
+    assert_transient_failure(fleet.job(&["c2"]).next_update().await, "regions (eu)");
     fleet.add_worker(2, "eu", TASK_KINDS).await;
     assert_eq!(fleet.job(&["c2", "c1"]).next_update().await, Ok(JobUpdate::Progress(1)));
     assert_eq!(fleet.job(&["c1", "c2"]).next_update().await, Ok(JobUpdate::Progress(2)));
@@ -160,11 +157,7 @@ async fn declined_job_is_assigned_to_another_worker() {
     fleet.add_worker(1, "us-east-1", TASK_KINDS).await;
     fleet.add_worker(2, "eu", &[]).await;
     assert_eq!(fleet.job(&["c1", "c2"]).next_update().await, Ok(JobUpdate::Progress(1)));
-    let result = fleet.job(&["c2"]).next_update().await;
-    assert!(
-        matches!(&result, Err(TransferFailure::Transient(reason)) if reason.contains("does not support")),
-        "{result:?}"
-    );
+    assert_transient_failure(fleet.job(&["c2"]).next_update().await, "does not support");
 }
 
 #[tokio::test]
@@ -172,11 +165,7 @@ async fn worker_with_clock_ahead_declines_jobs_that_store_timestamps() {
     let fleet = TestFleet::start().await;
     let latest_allowed_ms = fleet.fixture.cx.env.clock.wall_time().plus(CLOCK_AHEAD_MAX).0;
     fleet.add_worker(latest_allowed_ms + 1, "eu", TASK_KINDS).await;
-    let result = fleet.job(&["c2"]).next_update().await;
-    assert!(
-        matches!(&result, Err(TransferFailure::Transient(reason)) if reason.contains("clock is ahead")),
-        "{result:?}"
-    );
+    assert_transient_failure(fleet.job(&["c2"]).next_update().await, "clock is ahead");
     fleet.add_worker(latest_allowed_ms, "eu", TASK_KINDS).await;
     assert_eq!(fleet.job(&["c2"]).next_update().await, Ok(JobUpdate::Progress(latest_allowed_ms)));
 }

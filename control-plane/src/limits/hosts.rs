@@ -7,9 +7,6 @@ pub use bulkhead_api::limits::HOSTS_MAX;
 
 /// The maximum number of stored invitations, whether used or not.
 pub const INVITATIONS_MAX: usize = 16_384;
-/// The same limits for commands of directory format 10, which every build must apply identically.
-pub const HOSTS_MAX_V10: usize = 512;
-pub const INVITATIONS_MAX_V10: usize = 1_024;
 pub const INVITATION_SECONDS_MAX: u64 = 60 * 60;
 /// How long an invitation is kept after it expires, so that the rejection can give the reason.
 pub const INVITATION_RETENTION: Duration = Duration::from_secs(24 * 60 * 60);

@@ -4,9 +4,6 @@ use std::time::Duration;
 
 pub use bulkhead_api::limits::CONCURRENT_ACCOUNT_REQUESTS;
 
-/// The fleet-wide limit on standbys that the command `AddStandby` enforces. That command is used before directory
-/// format 12. The limit must never change.
-pub const STANDBYS_MAX_V11: usize = 4_096;
 /// The maximum number of standbys in a fleet, and of one account. The control plane's leader runs a transfer job for
 /// each, and lists all of them in one response.
 pub const STANDBYS_MAX: usize = 65_536;

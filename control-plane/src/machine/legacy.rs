@@ -6,21 +6,35 @@ use crate::{
     cells::apply::publish_to_routers,
     directory::{
         change_set::{ApplyResult, ChangeSet},
-        command::{CommandResult, CreateAccount, PlaceAccount, Rejection},
+        command::{CommandResult, CreateAccount, PlaceAccount, Rejection, hosts::HostCommand},
         keys::PendingItem,
         read,
-        record::{AccessKeyRecord, Account, Cell, KeyState},
+        record::{
+            AccessKeyRecord, Account, Cell, KeyState,
+            hosts::{DesiredState, HostRecord, PlacedNode},
+        },
         rules::{account, cell},
     },
+    hosts::apply::{self as hosts, HOST_LIMITS, HostLimits},
     limits::{CELLS_MAX, SOFT_LIMIT_PERCENT},
     placement::apply::{self as placement, PlacementRules, check_identifiers_unused, set_reservation},
+    recovery::apply::write_off,
+    transfers::{
+        moves::{self, command::MoveCommand},
+        standbys::{self, command::StandbyCommand},
+    },
 };
 use bulkhead_api::{CellState, OperationKind};
+use bulkhead_hosting::protocol::NodeRef;
 use bulkhead_model::{
-    AccountId, AccountLimits, CellId,
+    AccountId, AccountLimits, CellId, HostName,
     api::control_plane::{Quota, ResourceAmounts},
 };
 use bulkhead_raft_store::StoreError;
+use std::collections::BTreeSet;
+
+const HOST_LIMITS_V10: HostLimits = HostLimits { hosts_max: 512, invitations_max: 1_024 };
+const STANDBYS_MAX_V11: usize = 4_096;
 
 /// Reserves the account's id, email address and first key, and places the account in the candidate cell with the most
 /// free capacity.
@@ -196,10 +210,74 @@ pub fn begin_operation(changes: &mut ChangeSet<'_>, kind: OperationKind, target:
     Ok(CommandResult::OperationStarted { operation })
 }
 
+/// Unlike its successor, does not record which of the accounts had been deleted.
+pub fn write_off_accounts(changes: &mut ChangeSet<'_>, cell: CellId, accounts: BTreeSet<AccountId>) -> ApplyResult {
+    write_off::remove_accounts(changes, cell, accounts)
+}
+
+/// Converts or applies the superseded host commands, and passes the others on.
+pub fn apply_host_command(changes: &mut ChangeSet<'_>, command: HostCommand) -> ApplyResult {
+    match command {
+        HostCommand::InviteHostV10 { invitation_digest, az, roles, lifetime_seconds } => {
+            let command = HostCommand::InviteHost { invitation_digest, az, roles, lifetime_seconds, worker: None };
+            hosts::apply_host_command(changes, command, HOST_LIMITS_V10)
+        }
+        HostCommand::EnrolHostV10 { invitation_digest, name, record } => {
+            let command = HostCommand::EnrolHost { invitation_digest, name, record };
+            hosts::apply_host_command(changes, command, HOST_LIMITS_V10)
+        }
+        HostCommand::PlaceNode { name, node, desired } => {
+            hosts::update_host(changes, &name, |record| set_node_state_without_sharing(&name, record, node, desired))
+        }
+        current => hosts::apply_host_command(changes, current, HOST_LIMITS),
+    }
+}
+
+/// Before directory format 13, a host had nodes of only one cell.
+fn set_node_state_without_sharing(
+    name: &HostName,
+    record: &mut HostRecord,
+    node: NodeRef,
+    desired: Option<DesiredState>,
+) -> Result<(), String> {
+    let is_new = desired.is_some() && record.nodes.iter().all(|placed| placed.node_ref.name() != node.name());
+    let is_conflicting = |other: &&PlacedNode| other.node_ref.cell != node.cell || other.desired == DesiredState::Run;
+    if is_new && let Some(other) = record.nodes.iter().find(is_conflicting) {
+        return Err(format!("host {name} already has node {}", other.node_ref.name()));
+    }
+
+    hosts::set_node_state(name, record, node, desired)?;
+    if record.nodes_desired_to_run().count() > 1 {
+        return Err(format!("host {name} already runs another node"));
+    }
+    Ok(())
+}
+
+/// Applies `AddStandbyV11`, which also enforces the fleet's limit on standbys, and passes the other commands on.
+pub fn apply_standby_command(changes: &mut ChangeSet<'_>, command: StandbyCommand) -> ApplyResult {
+    let StandbyCommand::AddStandbyV11 { account, cell, observed_load, stored_usage } = command else {
+        return standbys::apply::run(changes, command);
+    };
+
+    let fleet_limit_reason = (standbys::read::count_standbys(changes.view)? >= STANDBYS_MAX_V11)
+        .then(|| format!("the fleet has reached the limit of {STANDBYS_MAX_V11} standbys"));
+    standbys::apply::add_standby(changes, account, cell, (observed_load, stored_usage), fleet_limit_reason)
+}
+
+/// Applies `EndDrain`, which does not wait for restores into the cell, and passes the other commands on.
+pub fn apply_move_command(changes: &mut ChangeSet<'_>, command: MoveCommand) -> ApplyResult {
+    let MoveCommand::EndDrain { cell } = command else { return moves::apply::run(changes, command) };
+    moves::apply::end_drain(changes, &cell)?;
+    Ok(CommandResult::Ok)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::machine::tests::{DirectoryFixture, cell_id};
+    use crate::{
+        hosts::apply::tests::{host_name, host_record},
+        machine::tests::{DirectoryFixture, cell_id},
+    };
     use bulkhead_model::Epoch;
 
     #[test]
@@ -214,6 +292,25 @@ mod tests {
                 assert_eq!(is_valid_transition(from, to), valid_transitions.contains(&(i, j)), "{from:?} to {to:?}");
             }
         }
+    }
+
+    #[test]
+    fn format_10_invitation_and_enrolment_keep_their_names_in_the_audit_log() {
+        let mut directory = DirectoryFixture { caller: Some("ci".into()), ..DirectoryFixture::default() };
+        let record = Box::new(host_record(1));
+        let az = record.az.clone();
+        let roles = Default::default();
+        directory.apply_ok(HostCommand::InviteHostV10 {
+            invitation_digest: "d".into(),
+            az,
+            roles,
+            lifetime_seconds: 9,
+        });
+        directory.apply_ok(HostCommand::EnrolHostV10 { invitation_digest: "d".into(), name: host_name(1), record });
+
+        let entries = read::audit_entries(&directory.store, 0, 10).expect("readable");
+        let actions: Vec<_> = entries.iter().map(|(_, entry)| entry.action.as_str()).collect();
+        assert_eq!(actions, ["InviteHost", "EnrolHost"]);
     }
 
     #[test]

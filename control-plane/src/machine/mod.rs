@@ -57,7 +57,7 @@ use crate::{
             command::{BackupCommand, TargetJobCommand},
         },
         moves::{self, command::MoveCommand},
-        standbys::{self, command::StandbyCommand},
+        standbys::command::StandbyCommand,
     },
 };
 use bulkhead_raft_store::{ApplyOutput, StateColumnFamily, StateMachine, StateReader, StoreError};
@@ -93,69 +93,59 @@ impl StateMachine for DirectoryMachine {
         view: &dyn StateReader,
         command: &[u8],
     ) -> Result<ApplyOutput, StoreError> {
+        let entry = LogEntry { format_version, view, command };
         match command::command_tag(command) {
-            RestoreConfiguration::TAG => decode_and_apply(format_version, view, command, configuration::restore),
-            MergeRestrictions::TAG => decode_and_apply(format_version, view, command, apply::restrictions::merge),
-            CustomKeyCommand::TAG => decode_and_apply(format_version, view, command, apply::custom_keys::run),
-            RecordFreshnessMarker::TAG => {
-                decode_and_apply(format_version, view, command, cell_recovery::apply::record_freshness_marker)
-            }
-            RecordExpelledWrites::TAG => {
-                decode_and_apply(format_version, view, command, cell_recovery::apply::record_expelled_writes)
-            }
-            MoveCommand::TAG => decode_and_apply(format_version, view, command, moves::apply::run),
-            HostCommand::TAG => decode_and_apply(format_version, view, command, hosts::apply::apply_host_command),
-            PlacementCommand::TAG => {
-                decode_and_apply(format_version, view, command, hosts::apply::apply_placement_command)
-            }
-            RequestCellForPurpose::TAG => {
-                decode_and_apply(format_version, view, command, lifecycle::request_cell_for_purpose)
-            }
-            EnrolledKeyCommand::TAG => decode_and_apply(format_version, view, command, enrolled_keys::run),
-            UpdateSecrets::TAG => decode_and_apply(format_version, view, command, rotation::apply::update),
-            ConfigureHosts::TAG => decode_and_apply(format_version, view, command, host_config::apply::configure_hosts),
-            RegisterStandaloneServer::TAG => {
-                decode_and_apply(format_version, view, command, hosts::apply::standalone::register)
-            }
-            RolloutCommand::TAG => {
-                decode_and_apply(format_version, view, command, rollouts::apply::apply_rollout_command)
-            }
-            StandbyCommand::TAG => decode_and_apply(format_version, view, command, standbys::apply::run),
-            BackupCommand::TAG => decode_and_apply(format_version, view, command, backups::apply::run),
-            TargetJobCommand::TAG => {
-                decode_and_apply(format_version, view, command, backups::apply::apply_target_job_command)
-            }
-            DisasterRecoveryCommand::TAG => {
-                decode_and_apply(format_version, view, command, apply_disaster_recovery_command)
-            }
-            AcmeCommand::TAG => decode_and_apply(format_version, view, command, acme::apply::compare_and_swap),
-            DeclarationCommand::TAG => decode_and_apply(format_version, view, command, declarations::apply::run),
-            WorkerCommand::TAG => {
-                decode_and_apply(format_version, view, command, crate::transfers::workers::apply::run)
-            }
-            _ => decode_and_apply(format_version, view, command, apply_command),
+            RestoreConfiguration::TAG => entry.apply(configuration::restore),
+            MergeRestrictions::TAG => entry.apply(apply::restrictions::merge),
+            CustomKeyCommand::TAG => entry.apply(apply::custom_keys::run),
+            RecordFreshnessMarker::TAG => entry.apply(cell_recovery::apply::record_freshness_marker),
+            RecordExpelledWrites::TAG => entry.apply(cell_recovery::apply::record_expelled_writes),
+            MoveCommand::TAG => entry.apply(legacy::apply_move_command),
+            HostCommand::TAG => entry.apply(legacy::apply_host_command),
+            PlacementCommand::TAG => entry.apply(hosts::apply::apply_placement_command),
+            RequestCellForPurpose::TAG => entry.apply(lifecycle::request_cell_for_purpose),
+            EnrolledKeyCommand::TAG => entry.apply(enrolled_keys::run),
+            UpdateSecrets::TAG => entry.apply(rotation::apply::update),
+            ConfigureHosts::TAG => entry.apply(host_config::apply::configure_hosts),
+            RegisterStandaloneServer::TAG => entry.apply(hosts::apply::standalone::register),
+            RolloutCommand::TAG => entry.apply(rollouts::apply::apply_rollout_command),
+            StandbyCommand::TAG => entry.apply(legacy::apply_standby_command),
+            BackupCommand::TAG => entry.apply(backups::apply::run),
+            TargetJobCommand::TAG => entry.apply(backups::apply::apply_target_job_command),
+            DisasterRecoveryCommand::TAG => entry.apply(apply_disaster_recovery_command),
+            AcmeCommand::TAG => entry.apply(acme::apply::compare_and_swap),
+            DeclarationCommand::TAG => entry.apply(declarations::apply::run),
+            WorkerCommand::TAG => entry.apply(crate::transfers::workers::apply::run),
+            _ => entry.apply(apply_command),
         }
     }
 }
 
-fn decode_and_apply<C: DirectoryCommand>(
+/// An encoded command, and the state to which it is applied.
+struct LogEntry<'a> {
     format_version: u8,
-    view: &dyn StateReader,
-    command: &[u8],
-    apply_fn: fn(&mut ChangeSet<'_>, C) -> ApplyResult,
-) -> Result<ApplyOutput, StoreError> {
-    let envelope: CommandEnvelope<C> = format::decode(command)?;
-    let mut changes = ChangeSet::new(view, format_version, &envelope)?;
-    let (outcome, mutations): (CommandOutcome, _) = match apply_fn(&mut changes, envelope.command) {
-        Ok(result) => {
-            apply::restrictions::derive_from_mutations(&mut changes)?;
-            (Ok(result), changes.into_mutations())
-        }
-        Err(ApplyError::Rejected(rejection)) => (Err(rejection), Vec::new()),
-        Err(ApplyError::Store(error)) => return Err(error),
-    };
+    view: &'a dyn StateReader,
+    command: &'a [u8],
+}
 
-    Ok(ApplyOutput { mutations, outcome: format::encode(&outcome).into() })
+impl LogEntry<'_> {
+    fn apply<C: DirectoryCommand>(
+        &self,
+        apply_fn: fn(&mut ChangeSet<'_>, C) -> ApplyResult,
+    ) -> Result<ApplyOutput, StoreError> {
+        let envelope: CommandEnvelope<C> = format::decode(self.command)?;
+        let mut changes = ChangeSet::new(self.view, self.format_version, &envelope)?;
+        let (outcome, mutations): (CommandOutcome, _) = match apply_fn(&mut changes, envelope.command) {
+            Ok(result) => {
+                apply::restrictions::derive_from_mutations(&mut changes)?;
+                (Ok(result), changes.into_mutations())
+            }
+            Err(ApplyError::Rejected(rejection)) => (Err(rejection), Vec::new()),
+            Err(ApplyError::Store(error)) => return Err(error),
+        };
+
+        Ok(ApplyOutput { mutations, outcome: format::encode(&outcome).into() })
+    }
 }
 
 fn apply_disaster_recovery_command(changes: &mut ChangeSet<'_>, command: DisasterRecoveryCommand) -> ApplyResult {
@@ -273,7 +263,7 @@ fn apply_command(changes: &mut ChangeSet<'_>, command: Command) -> ApplyResult {
         }
         Command::SetCellState { cell, to } => legacy::set_cell_state(changes, cell, to),
         Command::BeginOperation { kind, target } => legacy::begin_operation(changes, kind, target),
-        Command::WriteOffAccounts { cell, accounts } => write_off::remove_accounts(changes, cell, accounts),
+        Command::WriteOffAccounts { cell, accounts } => legacy::write_off_accounts(changes, cell, accounts),
     }
 }
 

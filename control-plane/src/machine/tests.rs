@@ -60,6 +60,11 @@ impl DirectoryFixture {
         outcome
     }
 
+    /// Like [`Self::apply`], but returns only the message of a rejection.
+    pub fn try_apply(&mut self, command: impl Into<Proposal>) -> Result<(), String> {
+        self.apply(command).map(drop).map_err(|rejection| rejection.to_string())
+    }
+
     #[track_caller]
     pub fn apply_ok(&mut self, command: impl Into<Proposal>) {
         let outcome = self.apply(command);
@@ -137,6 +142,10 @@ pub fn key_id(n: u64) -> AccessKeyId {
 
 pub fn cell_id(name: &str) -> CellId {
     name.parse().expect("a valid name")
+}
+
+pub fn c1() -> CellId {
+    cell_id("c1")
 }
 
 pub fn node() -> CellNode {

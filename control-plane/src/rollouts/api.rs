@@ -103,8 +103,7 @@ async fn status(State(cx): State<Context>) -> ApiResult<RolloutStatus> {
 }
 
 async fn propose_command(State(cx): State<Context>, command: RolloutCommand) -> ApiResult<RolloutStatus> {
-    cx.directory.propose(command).await?;
-    cx.controller_wakeup.notify_waiters();
+    cx.propose_and_wake(command).await?;
     status(State(cx)).await
 }
 

@@ -197,8 +197,7 @@ pub async fn start(cx: &Context, mut names: BTreeSet<SecretName>) -> Result<(), 
     history.is_recovery_file_outdated |= outdates_recovery_file(&rotation);
     drop(view);
 
-    cx.directory.propose(UpdateSecrets { history, rotation: Some(rotation) }).await?;
-    cx.controller_wakeup.notify_waiters();
+    cx.propose_and_wake(UpdateSecrets { history, rotation: Some(rotation) }).await?;
     Ok(())
 }
 

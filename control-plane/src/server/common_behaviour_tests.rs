@@ -6,17 +6,13 @@
 use crate::{
     certification::verification::tests::{passing_statement, signed_document},
     context::dns::{DnsConfig, PublishedRouter},
-    testing::{ADMIN_TOKEN, BLUEPRINT, BUILD, ControlPlaneFixture, MACHINE_TOKEN, account_request},
+    testing::{ADMIN_TOKEN, BLUEPRINT, BUILD, ControlPlaneFixture, MACHINE_TOKEN, account_request, error_message},
 };
 use bulkhead_api::{CellState, ClosedBy, DnsName, DnsPage, certificate::CertificateStatement};
 use bulkhead_model::Blueprint;
 use http::{Method, StatusCode};
 use serde_json::{Value, json};
 use std::time::Duration;
-
-fn error_message(response: &Value) -> &str {
-    response["message"].as_str().unwrap_or_default()
-}
 
 #[tokio::test]
 async fn roles_limit_access_and_revoked_token_has_none() {
@@ -215,7 +211,7 @@ async fn cell_with_invalid_certificate_rejects_accounts_with_reason() {
         // Store the certificate without validation, to test that it is checked again when an account is placed.
         fixture.store_certificate("c1", &document).await;
         fixture.advance_clock(Duration::from_secs(2));
-        fixture.cx.cell_monitor.observe(&fixture.cx.cell_admin, &cell, &fixture.cell_record("c1")).await;
+        fixture.observe_cell("c1").await;
 
         let (status, response) = fixture.request_account("ada", Value::Null).await;
         assert_eq!((status, &response["code"]), (StatusCode::SERVICE_UNAVAILABLE, &json!("no_room")), "{response}");

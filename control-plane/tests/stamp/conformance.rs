@@ -159,6 +159,7 @@ impl Fixture {
             az: az.clone(),
             roles: HostRoles::default(),
             lifetime_seconds: 3_600,
+            worker: None,
         };
 
         self.wait_until("the directory has a leader", async || Ok(self.directory.linearizable_view().await.ok()))

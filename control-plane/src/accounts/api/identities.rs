@@ -178,7 +178,7 @@ pub fn cell_error_to_http(error: CellError) -> HttpError {
 #[expect(clippy::disallowed_methods, reason = "the `json!` macro calls `unwrap`")]
 mod tests {
     use super::*;
-    use crate::testing::{ADMIN_TOKEN, ControlPlaneFixture};
+    use crate::testing::{ADMIN_TOKEN, ControlPlaneFixture, assert_message_contains};
     use bulkhead_model::{
         AccessKeyId, Timestamp,
         api::{
@@ -316,7 +316,7 @@ mod tests {
                 rejection.map(|(status, reason)| Err((status, ApiError::new("refused", reason))));
             let (status, body) = send().await;
             assert_eq!(status, expected_status, "{body}");
-            assert!(body["message"].as_str().is_some_and(|reason| reason.contains(expected_message)), "{body}");
+            assert_message_contains(&body, expected_message);
         }
 
         let request = serde_json::to_value(&request).expect("plain values");

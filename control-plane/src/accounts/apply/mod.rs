@@ -27,11 +27,7 @@ use crate::{
     limits::ACCESS_KEYS_PER_ACCOUNT_MAX,
 };
 use bulkhead_api::OperationState;
-use bulkhead_model::{
-    AccessKeyId, AccountId,
-    api::control_plane::AccountState,
-    routing::{AccountRoute, RoutingChange},
-};
+use bulkhead_model::{AccessKeyId, AccountId, api::control_plane::AccountState, routing::RoutingChange};
 use bulkhead_raft_store::StoreError;
 
 const _: () = assert!(ACCESS_KEYS_PER_ACCOUNT_MAX >= 1);
@@ -65,10 +61,7 @@ fn activate_account(changes: &mut ChangeSet<'_>, id: AccountId, key: AccessKeyId
     changes.put_account(id, &record)?;
     declarations::apply::begin_account(changes, id)?;
     changes.clear_pending(&PendingItem::Account(id));
-    changes.publish_routing_change(&RoutingChange::Account {
-        account: id,
-        route: AccountRoute { cell: record.cell, epoch: record.epoch },
-    });
+    changes.publish_account_route(id, record.cell, record.epoch);
     if is_key_used {
         changes.publish_routing_change(&RoutingChange::Key { key, account: id });
     }
@@ -113,10 +106,7 @@ pub fn cancel_delete(changes: &mut ChangeSet<'_>, id: AccountId) -> ApplyResult 
     record.state = AccountState::Suspended;
     record.state_entered_at = changes.command_time();
     settings::store_changed_settings(changes, id, &mut record)?;
-    changes.publish_routing_change(&RoutingChange::Account {
-        account: id,
-        route: AccountRoute { cell: record.cell, epoch: record.epoch },
-    });
+    changes.publish_account_route(id, record.cell, record.epoch);
 
     for key in record.keys {
         if read::access_key(changes.view, &key)?.is_some_and(|key| key.state == KeyState::Active) {

@@ -10,11 +10,11 @@ use crate::{
         read,
     },
     limits::{CREATION_TIMEOUT, PENDING_CLAIM_TIMEOUT},
-    machine::tests::{key_id, new_account},
+    machine::tests::{account_id, key_id, new_account},
     testing::ControlPlaneFixture,
 };
 use bulkhead_model::{
-    AccountId, AccountLimits, ClaimId, Epoch,
+    AccountLimits, ClaimId, Epoch,
     api::control_plane::AccountState,
     tombstone::{DeletedResource, Tombstone},
 };
@@ -23,18 +23,14 @@ use std::time::Duration;
 
 const SECOND: Duration = Duration::from_secs(1);
 
-fn account() -> AccountId {
-    AccountId::new(AccountId::FIRST).expect("in range")
-}
-
 async fn reserve_account(fixture: &ControlPlaneFixture) {
-    let command = CreateAccount { account: account(), ..new_account(1, &["c1"]) };
+    let command = CreateAccount { account: account_id(0), ..new_account(1, &["c1"]) };
     fixture.propose(Command::CreateAccount(command)).await;
 }
 
 async fn create_active_account(fixture: &ControlPlaneFixture) {
     reserve_account(fixture).await;
-    fixture.propose(Command::ActivateAccount { account: account(), key: key_id(1) }).await;
+    fixture.propose(Command::ActivateAccount { account: account_id(0), key: key_id(1) }).await;
 }
 
 async fn run_account_controller(fixture: &ControlPlaneFixture) {
@@ -46,7 +42,7 @@ async fn run_claim_controller(fixture: &ControlPlaneFixture) {
 }
 
 fn account_state(fixture: &ControlPlaneFixture) -> Option<AccountState> {
-    let record = read::account(&fixture.cx.directory.local_view(), account()).expect("readable");
+    let record = read::account(&fixture.cx.directory.local_view(), account_id(0)).expect("readable");
     record.map(|record| record.state)
 }
 
@@ -60,7 +56,7 @@ async fn interrupted_creation_is_undone_only_after_creation_timeout() {
         let fixture = ControlPlaneFixture::start().await;
         reserve_account(&fixture).await;
         if completed_cell_writes >= 1 {
-            fixture.fake_cell.lock().accounts.insert(account());
+            fixture.fake_cell.lock().accounts.insert(account_id(0));
         }
         if completed_cell_writes >= 2 {
             fixture.fake_cell.lock().keys.insert(key_id(1), "s".repeat(40));
@@ -82,8 +78,8 @@ async fn interrupted_creation_is_undone_only_after_creation_timeout() {
 async fn interrupted_deletion_finishes_once_cell_accepts_calls_again() {
     let fixture = ControlPlaneFixture::start().await;
     create_active_account(&fixture).await;
-    fixture.fake_cell.lock().accounts.insert(account());
-    fixture.propose(Command::BeginDeleteAccount { account: account() }).await;
+    fixture.fake_cell.lock().accounts.insert(account_id(0));
+    fixture.propose(Command::BeginDeleteAccount { account: account_id(0) }).await;
     fixture.fake_cell.lock().forced_status = Some(StatusCode::FORBIDDEN);
     run_account_controller(&fixture).await;
     assert_eq!(account_state(&fixture), Some(AccountState::Deleting));
@@ -99,16 +95,16 @@ async fn interrupted_key_creation_or_deletion_removes_key_everywhere() {
     create_active_account(&fixture).await;
     fixture.fake_cell.lock().keys.extend([(key_id(2), "s".repeat(40)), (key_id(3), "s".repeat(40))]);
     for n in [2, 3] {
-        fixture.propose(Command::CreateKey { account: account(), key: key_id(n) }).await;
+        fixture.propose(Command::CreateKey { account: account_id(0), key: key_id(n) }).await;
     }
 
     fixture.propose(Command::ActivateKey { key: key_id(3) }).await;
-    fixture.propose(Command::BeginDeleteKey { account: account(), key: key_id(3) }).await;
+    fixture.propose(Command::BeginDeleteKey { account: account_id(0), key: key_id(3) }).await;
     fixture.advance_clock(CREATION_TIMEOUT);
     run_account_controller(&fixture).await;
     assert!(fixture.fake_cell.lock().keys.is_empty() && pending_items(&fixture).is_empty());
 
-    let record = read::account(&fixture.cx.directory.local_view(), account()).expect("readable").expect("active");
+    let record = read::account(&fixture.cx.directory.local_view(), account_id(0)).expect("readable").expect("active");
     assert_eq!(record.keys, [key_id(1)]);
 }
 
@@ -116,23 +112,23 @@ async fn interrupted_key_creation_or_deletion_removes_key_everywhere() {
 async fn undelivered_limits_are_retried_and_latest_version_wins() {
     let fixture = ControlPlaneFixture::start().await;
     create_active_account(&fixture).await;
-    fixture.fake_cell.lock().accounts.insert(account());
+    fixture.fake_cell.lock().accounts.insert(account_id(0));
     fixture.fake_cell.lock().forced_status = Some(StatusCode::SERVICE_UNAVAILABLE);
     for write_limit in [50, 60] {
         let limits = AccountLimits { write_requests: Some(write_limit), ..AccountLimits::default() };
-        fixture.propose(Command::SetLimits { account: account(), limits }).await;
+        fixture.propose(Command::SetLimits { account: account_id(0), limits }).await;
     }
 
     fixture.fake_cell.lock().forced_status = Some(StatusCode::FORBIDDEN);
     run_account_controller(&fixture).await;
-    assert_eq!(pending_items(&fixture), [PendingItem::Limits(account())]);
+    assert_eq!(pending_items(&fixture), [PendingItem::Limits(account_id(0))]);
     fixture.fake_cell.lock().forced_status = None;
     run_account_controller(&fixture).await;
 
     let delivered_limits =
-        fixture.fake_cell.lock().limits.get(&account()).copied().expect("the cell received the limits");
+        fixture.fake_cell.lock().limits.get(&account_id(0)).copied().expect("the cell received the limits");
     assert_eq!((delivered_limits.version, delivered_limits.limits.write_requests), (2, Some(60)));
-    let record = read::account(&fixture.cx.directory.local_view(), account()).expect("readable").expect("there");
+    let record = read::account(&fixture.cx.directory.local_view(), account_id(0)).expect("readable").expect("there");
     assert_eq!((record.limits_version, record.confirmed_limits_version), (2, 2));
     assert!(pending_items(&fixture).is_empty());
 }
@@ -142,7 +138,7 @@ async fn pending_claim_is_committed_if_bucket_exists_else_released() {
     let fixture = ControlPlaneFixture::start().await;
     create_active_account(&fixture).await;
     for bucket in ["photos", "films"] {
-        fixture.propose(Command::ClaimBucket { bucket: bucket.into(), account: account() }).await;
+        fixture.propose(Command::ClaimBucket { bucket: bucket.into(), account: account_id(0) }).await;
     }
 
     fixture.fake_cell.lock().buckets.insert("photos".into());
@@ -168,7 +164,7 @@ async fn pending_claim_is_committed_if_bucket_exists_else_released() {
 async fn claim_stays_pending_while_its_cell_returns_errors() {
     let fixture = ControlPlaneFixture::start().await;
     create_active_account(&fixture).await;
-    fixture.propose(Command::ClaimBucket { bucket: "photos".into(), account: account() }).await;
+    fixture.propose(Command::ClaimBucket { bucket: "photos".into(), account: account_id(0) }).await;
     fixture.fake_cell.lock().forced_status = Some(StatusCode::NOT_FOUND);
     fixture.advance_clock(PENDING_CLAIM_TIMEOUT);
     run_claim_controller(&fixture).await;
@@ -180,18 +176,18 @@ async fn pending_claim_of_a_deleted_bucket_is_released_with_its_tombstone() {
     let fixture = ControlPlaneFixture::start().await;
     create_active_account(&fixture).await;
     for bucket in ["deleted", "never-created"] {
-        fixture.propose(Command::ClaimBucket { bucket: bucket.into(), account: account() }).await;
+        fixture.propose(Command::ClaimBucket { bucket: bucket.into(), account: account_id(0) }).await;
     }
 
     let deleted_bucket = DeletedResource::Bucket { name: "deleted".into(), claim: ClaimId(1) };
     fixture.fake_cell.lock().tombstones =
-        vec![Tombstone { account: account(), resource: deleted_bucket, epoch: Epoch(1) }];
+        vec![Tombstone { account: account_id(0), resource: deleted_bucket, epoch: Epoch(1) }];
     fixture.advance_clock(PENDING_CLAIM_TIMEOUT);
     run_claim_controller(&fixture).await;
 
     let view = fixture.cx.directory.local_view();
     let is_deleted =
-        |bucket| read::tombstones::is_bucket_deleted(&view, account(), bucket, Epoch(1)).expect("readable");
+        |bucket| read::tombstones::is_bucket_deleted(&view, account_id(0), bucket, Epoch(1)).expect("readable");
     assert_eq!([("deleted", ClaimId(1)), ("never-created", ClaimId(2))].map(is_deleted), [true, false]);
     assert!(pending_items(&fixture).is_empty());
 }

@@ -51,7 +51,7 @@ fn rejection_reason(account: AccountId, account_locks: &AccountLocks) -> Option<
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::ControlPlaneFixture;
+    use crate::testing::{ControlPlaneFixture, assert_message_contains};
     use bulkhead_model::Timestamp;
     use http::{Method, StatusCode};
 
@@ -87,10 +87,7 @@ mod tests {
 
         let (status, error_body) = purge().await;
         assert_eq!(status, StatusCode::CONFLICT, "{error_body}");
-        assert!(
-            error_body["message"].as_str().is_some_and(|reason| reason.contains("2027-01-15T08:00:00Z")),
-            "{error_body}"
-        );
+        assert_message_contains(&error_body, "2027-01-15T08:00:00Z");
 
         assert_eq!(fixture.call_api(Method::GET, &account_path, None).await.1["state"], "active");
         fixture.fake_cell.lock().locks = AccountLocks::default();
@@ -110,7 +107,7 @@ mod tests {
         for action in ["retire", "teardown"] {
             let (status, error_body) = fixture.call_api(Method::POST, &format!("/v1/cells/c1/{action}"), None).await;
             assert_eq!(status, StatusCode::CONFLICT, "{action}: {error_body}");
-            assert!(error_body["message"].as_str().is_some_and(|reason| reason.contains("1 account")), "{error_body}");
+            assert_message_contains(&error_body, "1 account");
         }
     }
 }

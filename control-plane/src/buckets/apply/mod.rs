@@ -73,7 +73,7 @@ pub fn release(changes: &mut ChangeSet<'_>, name: String, claim: ClaimId) -> App
 
 /// Removes the record of a bucket name and notifies the routers. The owner's bucket count is not changed.
 pub fn remove_name_record(changes: &mut ChangeSet<'_>, name: String) {
-    changes.delete_bucket(&name);
+    changes.delete(keys::BUCKETS, name.as_str().into());
     changes.clear_pending(&PendingItem::BucketClaim(name.clone()));
     changes.publish_routing_change(&RoutingChange::BucketRemoved { bucket: name });
     changes.meta.bucket_count = changes.meta.bucket_count.saturating_sub(1);

@@ -134,15 +134,12 @@ pub(super) async fn import_last_backup(cx: &Context, cell: &CellId, account: Acc
             // Pass a due time that matches no scheduled backup, so that recording this backup does not change the
             // schedule.
             let no_due_time = Timestamp::default();
-            backups::plan::propose(
-                cx,
-                BackupCommand::RecordBackupResult {
-                    account,
-                    expected_due_at: no_due_time,
-                    result: Ok(backup_point),
-                    next_due_at: no_due_time,
-                },
-            )
+            cx.propose(BackupCommand::RecordBackupResult {
+                account,
+                expected_due_at: no_due_time,
+                result: Ok(backup_point),
+                next_due_at: no_due_time,
+            })
             .await?;
         }
         Ok(Ok(None)) => {}

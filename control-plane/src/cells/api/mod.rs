@@ -165,8 +165,7 @@ pub async fn transition_cell(cx: Context, id: CellId, to: CellState, note: &str)
         to,
         progress_message: note.into(),
     };
-    cx.directory.propose(command).await?;
-    cx.controller_wakeup.notify_waiters();
+    cx.propose_and_wake(command).await?;
     show(State(cx), PathId(id)).await
 }
 
@@ -313,8 +312,7 @@ pub async fn replace_lost_node(
         }
     }
 
-    cx.directory.propose(DisasterRecoveryCommand::ReplaceLostNode { cell: id.clone(), node }).await?;
-    cx.controller_wakeup.notify_waiters();
+    cx.propose_and_wake(DisasterRecoveryCommand::ReplaceLostNode { cell: id.clone(), node }).await?;
     Ok((StatusCode::ACCEPTED, show(State(cx), PathId(id)).await?))
 }
 

@@ -14,7 +14,7 @@ use crate::{
         command::{CommandResult, Rejection, placement::RequestCellForPurpose},
         keys, read,
         record::{
-            Cell, CertificateStatus, CertificateSummary,
+            Cell, CertificateRecord, CertificateStatus, CertificateSummary,
             placement::{CellPurpose, StoredCellPurpose},
         },
         rules::{cell, standalone},
@@ -192,7 +192,7 @@ pub fn certify(
         return Err(Rejection::CellNotCertified { cell: id, reason }.into());
     }
 
-    changes.put_certificate(&id, document);
+    changes.put(keys::CERTIFICATES, keys::cell(&id), &CertificateRecord { document });
     open_if_allowed(changes, &id, record, format!("certified: {digest}"))
 }
 

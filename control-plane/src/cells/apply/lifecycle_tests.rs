@@ -5,19 +5,15 @@ use crate::{
         command::{CandidateCell, Command, CommandOutcome, CommandResult, PlaceAccount, Rejection},
         keys, read,
     },
-    machine::tests::{DirectoryFixture, account_id, key_id, node},
+    machine::tests::{DirectoryFixture, account_id, c1, key_id, node},
 };
 use bulkhead_api::{CellState, ClosedBy, OperationState};
 use bulkhead_model::{
-    AccountLimits, CellId, Timestamp,
+    AccountLimits, Timestamp,
     api::control_plane::{Quota, ResourceAmounts},
 };
 
 const DAY_MS: u64 = 24 * 60 * 60 * 1_000;
-
-fn c1() -> CellId {
-    "c1".parse().expect("a valid name")
-}
 
 fn request_cell_command() -> Command {
     let capacity = ResourceAmounts { accounts: 10, bytes: 1_000, objects: 100, requests: 0 };

@@ -5,14 +5,10 @@ use crate::{
         command::{Command, DisasterRecoveryCommand, Rejection},
         keys,
     },
-    machine::tests::DirectoryFixture,
+    machine::tests::{DirectoryFixture, c1},
 };
 use bulkhead_api::{CellNode, CellState, ReplaceStep};
-use bulkhead_model::{CellId, NodeId};
-
-fn c1() -> CellId {
-    "c1".parse().expect("a valid name")
-}
+use bulkhead_model::NodeId;
 
 fn node(number: u64) -> CellNode {
     let address = ([127, 0, 0, 1], 1).into();
@@ -30,6 +26,13 @@ fn assign_addresses(number: u64) -> Command {
 
 fn advance(number: u64, to: ReplaceStep) -> Command {
     Command::AdvanceReplacement { cell: c1(), node: NodeId(number), to }
+}
+
+/// Advances a replacement until its new node is a member.
+fn take_over(fixture: &mut DirectoryFixture, number: u64) {
+    fixture.apply_ok(assign_addresses(number));
+    fixture.apply_ok(advance(number, ReplaceStep::TakingOver));
+    fixture.apply_ok(advance(number, ReplaceStep::Repairing));
 }
 
 fn finish(number: u64) -> Command {
@@ -151,11 +154,7 @@ fn replacement_restarts_with_another_node_from_any_step() {
         matches!(fixture.apply(assign_addresses(5)), Err(Rejection::WrongReplacementStep { .. })),
         "node 5 was abandoned"
     );
-    fixture.apply_ok(assign_addresses(6));
-    for to in [ReplaceStep::TakingOver, ReplaceStep::Repairing] {
-        fixture.apply_ok(advance(6, to));
-    }
-
+    take_over(&mut fixture, 6);
     fixture.apply_ok(restart(6));
     assert_eq!(
         (old_and_new_ids(&fixture), node_ids(&fixture)),
@@ -163,11 +162,7 @@ fn replacement_restarts_with_another_node_from_any_step() {
         "node 6 had become a member, so it is now the node to replace"
     );
 
-    fixture.apply_ok(assign_addresses(7));
-    for to in [ReplaceStep::TakingOver, ReplaceStep::Repairing] {
-        fixture.apply_ok(advance(7, to));
-    }
-
+    take_over(&mut fixture, 7);
     fixture.apply_ok(finish(7));
     assert_eq!((old_and_new_ids(&fixture), node_ids(&fixture)), (None, vec![7, 2, 3]));
 }
@@ -184,9 +179,7 @@ fn replacing_lost_node_supersedes_other_replacement() {
     assert_eq!(lost_node_id(&fixture), None);
     fixture.apply_ok(replace_lost(1));
     assert_eq!((old_and_new_ids(&fixture), lost_node_id(&fixture)), (Some((1, 4)), Some(1)));
-    for command in [assign_addresses(4), advance(4, ReplaceStep::TakingOver), advance(4, ReplaceStep::Repairing)] {
-        fixture.apply_ok(command);
-    }
+    take_over(&mut fixture, 4);
 
     fixture.apply_ok(replace_lost(2));
     fixture.apply_ok(replace_lost(2));

@@ -157,13 +157,9 @@ pub fn describe_unready_nodes(cell: &CellId, observations: &[NodeObservation]) -
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::limits::STAMPING_STEP_TIMEOUT;
+    use crate::{limits::STAMPING_STEP_TIMEOUT, machine::tests::c1};
 
     const SECOND: Duration = Duration::from_secs(1);
-
-    fn c1() -> CellId {
-        "c1".parse().expect("a valid name")
-    }
 
     fn unreachable() -> NodeObservation {
         NodeObservation::Unreachable("refused".into())

@@ -1,6 +1,7 @@
 //! Tests of certificate verification. Each test changes one property of an otherwise valid certificate.
 
 use super::*;
+use crate::machine::tests::c1;
 use bulkhead_api::certificate::{
     CERTIFICATE_VERSION, Criterion, MachineInfo, PhaseMeasurements, SigningKey, TOLERANCE_METRICS, Threshold,
 };
@@ -50,12 +51,8 @@ pub fn signed_document(statement: CertificateStatement) -> String {
     statement.sign(&SigningKey::from_seed(&SIGNING_KEY_SEED)).to_json()
 }
 
-fn cell() -> CellId {
-    "c1".parse().expect("a valid name")
-}
-
 fn valid_statement() -> CertificateStatement {
-    passing_statement(&cell(), "h1", "0.1.0", NOW.minus(DAY))
+    passing_statement(&c1(), "h1", "0.1.0", NOW.minus(DAY))
 }
 
 fn evaluate(
@@ -63,7 +60,7 @@ fn evaluate(
     certification: &Certification,
     reference: Option<&CertificateStatement>,
 ) -> Result<AcceptedCertificate, CertificateRejection> {
-    let cell = cell();
+    let cell = c1();
     let key = SigningKey::from_seed(&SIGNING_KEY_SEED).verifying_key();
     let blueprint_hash = "h1";
     let build = "0.1.0";
@@ -149,7 +146,7 @@ fn tampered_failed_or_wrongly_signed_certificate_is_rejected() {
 
 #[test]
 fn certificate_for_another_build_is_valid_if_running_build_is_proven() {
-    let cell_id = cell();
+    let cell_id = c1();
     let key = SigningKey::from_seed(&SIGNING_KEY_SEED).verifying_key();
     let certification = quick_certification();
     let requirements = CertificateRequirements {

@@ -128,13 +128,13 @@ pub fn remove_departed_nodes(changes: &mut ChangeSet<'_>) -> Result<Vec<String>,
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{accounts::command::MergeRestrictions, directory::command::Command, machine::tests::DirectoryFixture};
+    use crate::{
+        accounts::command::MergeRestrictions,
+        directory::command::Command,
+        machine::tests::{DirectoryFixture, c1},
+    };
     use bulkhead_api::{CellNode, ReplaceStep};
     use bulkhead_model::{NodeId, Timestamp};
-
-    fn c1() -> CellId {
-        "c1".parse().expect("a valid name")
-    }
 
     fn address(number: u8) -> IpAddr {
         [10, 0, 0, number].into()

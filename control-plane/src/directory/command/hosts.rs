@@ -8,18 +8,15 @@ use serde::{Deserialize, Serialize};
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum HostCommand {
-    /// Superseded by `InviteHostV12`.
-    InviteHost {
-        #[serde(rename = "digest")]
+    /// Superseded by `InviteHost`.
+    InviteHostV10 {
         invitation_digest: String,
         az: Az,
         roles: HostRoles,
-        #[serde(rename = "seconds")]
         lifetime_seconds: u64,
     },
-    /// Enrols a host and consumes its invitation. The same host may retry this. Superseded by `EnrolHostV12`.
-    EnrolHost {
-        #[serde(rename = "invitation")]
+    /// Superseded by `EnrolHost`.
+    EnrolHostV10 {
         invitation_digest: String,
         name: HostName,
         record: Box<HostRecord>,
@@ -27,7 +24,6 @@ pub enum HostCommand {
     RemoveHost {
         name: HostName,
     },
-    /// Places a node on a host, or changes the node's desired state. `None` deletes the entry of a removed node.
     /// Superseded by `PlacementCommand`.
     PlaceNode {
         name: HostName,
@@ -42,20 +38,16 @@ pub enum HostCommand {
         from: MaintenanceState,
         to: MaintenanceState,
     },
-    /// Like `InviteHost`, but can give the host the role of a transfer worker, and has a higher limit on the number of
-    /// hosts. Added in directory format 12.
-    InviteHostV12 {
-        #[serde(rename = "digest")]
+    /// Invites a machine to join the fleet. Added in directory format 12.
+    InviteHost {
         invitation_digest: String,
         az: Az,
         roles: HostRoles,
-        #[serde(rename = "seconds")]
         lifetime_seconds: u64,
         worker: Option<WorkerRole>,
     },
-    /// Like `EnrolHost`, but with a higher limit on the number of hosts. Added in directory format 12.
-    EnrolHostV12 {
-        #[serde(rename = "invitation")]
+    /// Enrols a host and consumes its invitation. The same host may retry this. Added in directory format 12.
+    EnrolHost {
         invitation_digest: String,
         name: HostName,
         record: Box<HostRecord>,
@@ -92,6 +84,6 @@ impl DirectoryCommand for HostCommand {
     const TAG: Option<u32> = Some(60);
 
     fn name(&self) -> String {
-        variant_name(self).trim_end_matches("V12").into()
+        variant_name(self).trim_end_matches("V10").into()
     }
 }

@@ -124,7 +124,7 @@ async fn enrol(State(cx): State<Context>, JsonBody(request): JsonBody<EnrolReque
 
     let caller = Caller { name: format!("{}{name}", crate::http::access::HOST_CALLER_PREFIX), role: Role::ReadOnly };
     let record = Box::new(record);
-    let command = HostCommand::EnrolHostV12 { invitation_digest, name, record };
+    let command = HostCommand::EnrolHost { invitation_digest, name, record };
     caller::run_as(caller, cx.directory.propose(command)).await?;
     Ok(Json(enrol_response))
 }

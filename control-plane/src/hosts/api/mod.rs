@@ -73,12 +73,6 @@ pub fn require_host_provisioner(cx: &Context) -> Result<&HostProvisioner, HttpEr
     })
 }
 
-async fn propose(cx: &Context, command: HostCommand) -> Result<(), HttpError> {
-    cx.directory.propose(command).await?;
-    cx.controller_wakeup.notify_waiters();
-    Ok(())
-}
-
 async fn invite(
     State(cx): State<Context>,
     JsonBody(InviteRequest { az, roles, lifetime_seconds, worker }): JsonBody<InviteRequest>,
@@ -104,7 +98,7 @@ async fn invite(
     }
 
     let command =
-        |invitation_digest| HostCommand::InviteHostV12 { invitation_digest, az, roles, lifetime_seconds, worker };
+        |invitation_digest| HostCommand::InviteHost { invitation_digest, az, roles, lifetime_seconds, worker };
     create_invitation(&cx, lifetime_seconds, command).await
 }
 
@@ -146,7 +140,7 @@ async fn create_invitation(
     let token = secrets::generate_secret(&cx.env.rng);
     let expires_at = cx.env.clock.wall_time().plus(Duration::from_secs(lifetime_seconds));
 
-    propose(cx, command(token_digest(token.as_bytes()))).await?;
+    cx.propose_and_wake(command(token_digest(token.as_bytes()))).await?;
     let response = InviteResponse {
         token: Secret(token),
         ca_fingerprint: fingerprint,
@@ -200,7 +194,7 @@ async fn remove(State(cx): State<Context>, Path(name): Path<String>) -> Result<S
         )));
     }
 
-    propose(&cx, HostCommand::RemoveHost { name }).await?;
+    cx.propose_and_wake(HostCommand::RemoveHost { name }).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
@@ -235,7 +229,7 @@ async fn update_maintenance_state(
     if let Some(from) = record.map(|record| record.maintenance_state)
         && let Some(to) = next_state(&from)
     {
-        propose(&cx, HostCommand::SetMaintenanceState { name, from, to }).await?;
+        cx.propose_and_wake(HostCommand::SetMaintenanceState { name, from, to }).await?;
     }
     show(State(cx), Path(raw_name)).await
 }

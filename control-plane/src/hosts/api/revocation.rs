@@ -1,6 +1,6 @@
 //! The handlers that revoke a host, or a machine that Terraform created.
 
-use super::{propose, require_host_provisioner, show, supervisors::require_supervisors};
+use super::{require_host_provisioner, show, supervisors::require_supervisors};
 use crate::{
     cells::{plan::fetch_chunk_reports, rules::disks::can_stop_az},
     context::Context,
@@ -62,7 +62,7 @@ pub(super) async fn revoke(
     let results = voters.iter().zip(join_all(checks).await);
     let ready_voters = results.filter_map(|(voter, is_ready)| is_ready.then_some(voter.node)).collect();
 
-    propose(&cx, HostCommand::RevokeHost { name, ready_voters, voter_count: voters.len() }).await?;
+    cx.propose_and_wake(HostCommand::RevokeHost { name, ready_voters, voter_count: voters.len() }).await?;
     show(State(cx), Path(raw_name)).await
 }
 

@@ -1,6 +1,6 @@
 //! The handlers of `/v1/hosts/{host}/roles`, which add a role to a host or remove one.
 
-use super::{highest_member_id, propose, require_host_provisioner, show};
+use super::{highest_member_id, require_host_provisioner, show};
 use crate::{
     context::Context,
     directory::{
@@ -26,7 +26,8 @@ pub(super) async fn add(State(cx): State<Context>, Path((name, role)): Path<(Str
         return Err(HttpError::conflict(reason));
     }
 
-    propose(&cx, HostCommand::AddHostRole { name: host.name, role, highest_member_id: highest_member_id(&cx) }).await?;
+    cx.propose_and_wake(HostCommand::AddHostRole { name: host.name, role, highest_member_id: highest_member_id(&cx) })
+        .await?;
     show(State(cx), Path(name)).await
 }
 
@@ -38,7 +39,7 @@ pub(super) async fn remove(State(cx): State<Context>, Path((name, role)): Path<(
         return Err(HttpError::conflict(reason));
     }
 
-    propose(&cx, HostCommand::RemoveHostRole { name: host.name, role }).await?;
+    cx.propose_and_wake(HostCommand::RemoveHostRole { name: host.name, role }).await?;
     show(State(cx), Path(name)).await
 }
 

@@ -13,7 +13,7 @@ pub(crate) mod standalone_tests;
 #[cfg(test)]
 pub(crate) mod tests;
 
-pub use placement::apply_placement_command;
+pub use placement::{apply_placement_command, set_node_state};
 
 use super::{record::Invitation, rules};
 use crate::{
@@ -23,14 +23,20 @@ use crate::{
         keys, read,
         record::{hosts::HostRecord, rollout::BuildRollout},
     },
-    limits::hosts::{HOSTS_MAX, HOSTS_MAX_V10, INVITATION_RETENTION, INVITATIONS_MAX, INVITATIONS_MAX_V10},
+    limits::hosts::{HOSTS_MAX, INVITATION_RETENTION, INVITATIONS_MAX},
     provision::hosts,
 };
 use bulkhead_model::HostName;
-use placement::{Sharing, set_node_state};
 use std::time::Duration;
 
-pub fn apply_host_command(changes: &mut ChangeSet<'_>, command: HostCommand) -> ApplyResult {
+pub struct HostLimits {
+    pub hosts_max: usize,
+    pub invitations_max: usize,
+}
+
+pub const HOST_LIMITS: HostLimits = HostLimits { hosts_max: HOSTS_MAX, invitations_max: INVITATIONS_MAX };
+
+pub fn apply_host_command(changes: &mut ChangeSet<'_>, command: HostCommand, limits: HostLimits) -> ApplyResult {
     let all_hosts = read::hosts::hosts(changes.view)?;
     check_not_standalone(&all_hosts, &command)?;
     revocation::check_keeps_working_voters(changes, &all_hosts, &command)?;
@@ -43,14 +49,8 @@ pub fn apply_host_command(changes: &mut ChangeSet<'_>, command: HostCommand) -> 
         changes.put_rollout(&BuildRollout { version: rollout.version + 1, ..rollout });
     }
 
-    let is_superseded = matches!(command, HostCommand::InviteHost { .. } | HostCommand::EnrolHost { .. });
-    let (hosts_max, invitations_max) =
-        if is_superseded { (HOSTS_MAX_V10, INVITATIONS_MAX_V10) } else { (HOSTS_MAX, INVITATIONS_MAX) };
-
-    let worker = if let HostCommand::InviteHostV12 { worker, .. } = &command { worker.clone() } else { None };
     match command {
-        HostCommand::InviteHost { invitation_digest: digest, az, roles, lifetime_seconds }
-        | HostCommand::InviteHostV12 { invitation_digest: digest, az, roles, lifetime_seconds, .. } => {
+        HostCommand::InviteHost { invitation_digest: digest, az, roles, lifetime_seconds, worker } => {
             if let Some(reason) =
                 roles.control_plane.then(|| hosts::rules::control_plane_rejection_reason(&all_hosts, &az)).flatten()
             {
@@ -58,13 +58,12 @@ pub fn apply_host_command(changes: &mut ChangeSet<'_>, command: HostCommand) -> 
             }
             let expires = changes.command_time().plus(Duration::from_secs(lifetime_seconds));
             let invitation = Invitation { az, roles, expires_at: expires, used_by: None, worker };
-            let result = invite(changes, &digest, &invitation, invitations_max)?;
+            let result = invite(changes, &digest, &invitation, limits.invitations_max)?;
             changes.audit_action("InviteHost".into(), format!("a host in {}", invitation.az));
             Ok(result)
         }
-        HostCommand::EnrolHost { invitation_digest: invitation, name, record }
-        | HostCommand::EnrolHostV12 { invitation_digest: invitation, name, record } => {
-            enrol(changes, &all_hosts, &invitation, &name, &record, hosts_max)
+        HostCommand::EnrolHost { invitation_digest, name, record } => {
+            enrol(changes, &all_hosts, &invitation_digest, &name, &record, limits.hosts_max)
         }
         HostCommand::RemoveHost { name } => {
             let Some((_, record)) = all_hosts.iter().find(|(host_name, _)| *host_name == name) else {
@@ -94,9 +93,6 @@ pub fn apply_host_command(changes: &mut ChangeSet<'_>, command: HostCommand) -> 
         HostCommand::RevokeHost { name, ready_voters, voter_count } => {
             revocation::revoke(changes, &all_hosts, &name, &ready_voters, voter_count)
         }
-        HostCommand::PlaceNode { name, node, desired } => {
-            update_host(changes, &name, |record| set_node_state(&name, record, node, desired, Sharing::Forbidden))
-        }
         HostCommand::SetMaintenanceState { name, from, to } => update_host(changes, &name, |record| {
             if record.maintenance_state != from || !from.can_transition_to(&to) {
                 return Err(format!(
@@ -117,6 +113,9 @@ pub fn apply_host_command(changes: &mut ChangeSet<'_>, command: HostCommand) -> 
             record.maintenance_state = to;
             Ok(())
         }),
+        HostCommand::InviteHostV10 { .. } | HostCommand::EnrolHostV10 { .. } | HostCommand::PlaceNode { .. } => {
+            unreachable!("`machine::legacy` applies superseded commands")
+        }
     }
 }
 
@@ -207,7 +206,7 @@ fn enrol(
     Ok(CommandResult::Ok)
 }
 
-fn update_host(
+pub fn update_host(
     changes: &mut ChangeSet<'_>,
     name: &HostName,
     change: impl FnOnce(&mut HostRecord) -> Result<(), String>,

@@ -21,7 +21,7 @@ pub fn apply_placement_command(changes: &mut ChangeSet<'_>, command: PlacementCo
                 if record.version != expected_host_version {
                     return Err(format!("host {name} has changed since the node was planned"));
                 }
-                set_node_state(&name, record, node, Some(DesiredState::Run), Sharing::Allowed)
+                set_node_state(&name, record, node, Some(DesiredState::Run))
             })
         }
         PlacementCommand::SetNodeState { name, node, desired } => {
@@ -30,27 +30,19 @@ pub fn apply_placement_command(changes: &mut ChangeSet<'_>, command: PlacementCo
             if desired.is_none() && placed_node.is_some_and(|placed| placed.desired == DesiredState::Remove) {
                 changes.delete(keys::META, keys::allocation(&node.name()));
             }
-            update_host(changes, &name, |record| set_node_state(&name, record, node, desired, Sharing::Allowed))
+            update_host(changes, &name, |record| set_node_state(&name, record, node, desired))
         }
     }
 }
 
-/// Whether a host may have nodes of several cells. Commands from before directory format 13 forbid that.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Sharing {
-    Allowed,
-    Forbidden,
-}
-
-pub(super) fn set_node_state(
+pub fn set_node_state(
     name: &HostName,
     record: &mut HostRecord,
     node: NodeRef,
     desired: Option<DesiredState>,
-    sharing: Sharing,
 ) -> Result<(), String> {
     let cell = node.cell.clone();
-    let is_relevant = |other: &NodeRef| sharing == Sharing::Forbidden || other.cell == cell;
+    let is_of_same_cell = |other: &&NodeRef| other.cell == cell;
     let position = record.nodes.iter().position(|placed_node| placed_node.node_ref.name() == node.name());
     match (position.map(|index| (index, record.nodes[index].desired)), desired) {
         (Some((index, DesiredState::Remove)), None) => drop(record.nodes.remove(index)),
@@ -60,18 +52,15 @@ pub(super) fn set_node_state(
         (Some((index, _)), Some(desired)) => record.nodes[index].desired = desired,
         (None, Some(desired)) => {
             // A new node may join stopped nodes of its own cell, which it replaces.
-            let is_conflicting = |other: &&PlacedNode| {
-                is_relevant(&other.node_ref) && (other.node_ref.cell != cell || other.desired == DesiredState::Run)
-            };
-            if let Some(other) = record.nodes.iter().find(is_conflicting) {
-                return Err(format!("host {name} already has node {}", other.node_ref.name()));
+            if let Some(other) = record.nodes_desired_to_run().find(is_of_same_cell) {
+                return Err(format!("host {name} already has node {}", other.name()));
             }
             record.nodes.push(PlacedNode { node_ref: node, desired });
         }
         (Some(_) | None, None) => {}
     }
 
-    if record.nodes_desired_to_run().filter(|other| is_relevant(other)).count() > 1 {
+    if record.nodes_desired_to_run().filter(is_of_same_cell).count() > 1 {
         return Err(format!("host {name} already runs another node"));
     }
     Ok(())

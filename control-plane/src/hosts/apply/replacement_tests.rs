@@ -13,20 +13,16 @@ use bulkhead_hosting::allocation::NodeAllocation;
 use bulkhead_model::{HostName, NodeId, restrictions::Restriction};
 
 fn add_role(fixture: &mut DirectoryFixture, n: u8, role: HostRole) -> Result<(), String> {
-    fixture.apply_host_command(HostCommand::AddHostRole { name: host_name(n), role, highest_member_id: NodeId(0) })
+    fixture.try_apply(HostCommand::AddHostRole { name: host_name(n), role, highest_member_id: NodeId(0) })
 }
 
 fn remove_role(fixture: &mut DirectoryFixture, n: u8, role: HostRole) -> Result<(), String> {
-    fixture.apply_host_command(HostCommand::RemoveHostRole { name: host_name(n), role })
+    fixture.try_apply(HostCommand::RemoveHostRole { name: host_name(n), role })
 }
 
 fn invite_successor(fixture: &mut DirectoryFixture, digest: &str, n: u8) -> Result<(), String> {
     let name = host_name(n);
-    fixture.apply_host_command(HostCommand::InviteReplacement {
-        invitation_digest: digest.into(),
-        name,
-        lifetime_seconds: 60,
-    })
+    fixture.try_apply(HostCommand::InviteReplacement { invitation_digest: digest.into(), name, lifetime_seconds: 60 })
 }
 
 fn stored_host(fixture: &DirectoryFixture, name: &HostName) -> HostRecord {

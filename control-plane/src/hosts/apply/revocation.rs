@@ -102,7 +102,7 @@ mod tests {
 
     fn revoke(fixture: &mut DirectoryFixture, n: u8, ready_count: u8) -> bool {
         let ready_voters = (1..=ready_count).map(|id| NodeId(id.into())).collect();
-        fixture.apply_host_command(HostCommand::RevokeHost { name: host_name(n), ready_voters, voter_count: 3 }).is_ok()
+        fixture.try_apply(HostCommand::RevokeHost { name: host_name(n), ready_voters, voter_count: 3 }).is_ok()
     }
 
     /// Returns the numbers of the hosts whose keys are revoked.
@@ -134,7 +134,7 @@ mod tests {
         assert_eq!([1, 1, 2, 4].map(|n| revoke(&mut fixture, n, 3)), [true, true, false, true]);
         assert_eq!(revoked_hosts(&fixture), [1, 4]);
 
-        let mut remove = |n| fixture.apply_host_command(HostCommand::RemoveHost { name: host_name(n) });
+        let mut remove = |n| fixture.try_apply(HostCommand::RemoveHost { name: host_name(n) });
         assert!(remove(2).is_err_and(|reason| reason.contains("h1 is revoked")));
         assert_eq!(remove(1), Ok(()));
     }

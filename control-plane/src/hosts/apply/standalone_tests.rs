@@ -46,10 +46,6 @@ fn first_registration() -> RegisterStandaloneServer {
     RegisterStandaloneServer { is_new: true, ..registration(1, 100) }
 }
 
-fn register(fixture: &mut DirectoryFixture, command: RegisterStandaloneServer) -> Result<(), String> {
-    fixture.apply(command).map(drop).map_err(|rejection| rejection.to_string())
-}
-
 fn with_server() -> DirectoryFixture {
     let mut fixture = DirectoryFixture::default();
     fixture.apply_ok(first_registration());
@@ -109,24 +105,24 @@ fn registration_creates_an_active_cell_and_then_follows_its_ports_and_disk() {
 #[test]
 fn cell_is_created_only_for_a_new_node_in_an_empty_fleet() {
     let missing = "no record of this server's cell";
-    assert_error_contains(register(&mut DirectoryFixture::default(), registration(1, 100)), missing);
-    assert_error_contains(register(&mut DirectoryFixture::with_cells(&["c1"], 1), first_registration()), missing);
-    assert_error_contains(register(&mut DirectoryFixture::with_hosts(1), first_registration()), missing);
+    assert_error_contains(DirectoryFixture::default().try_apply(registration(1, 100)), missing);
+    assert_error_contains(DirectoryFixture::with_cells(&["c1"], 1).try_apply(first_registration()), missing);
+    assert_error_contains(DirectoryFixture::with_hosts(1).try_apply(first_registration()), missing);
 
     let mut fixture = with_server();
-    assert_eq!(register(&mut fixture, first_registration()), Ok(()));
+    assert_eq!(fixture.try_apply(first_registration()), Ok(()));
     fixture.create_account(1, &[STANDALONE_NAME]).expect("the cell has room");
-    assert_error_contains(register(&mut fixture, first_registration()), "the server's node is empty");
+    assert_error_contains(fixture.try_apply(first_registration()), "the server's node is empty");
 }
 
 #[test]
 fn ordinary_cell_or_host_is_never_converted() {
     let mut fixture = DirectoryFixture::with_cells(&[STANDALONE_NAME], 1);
-    assert_error_contains(register(&mut fixture, first_registration()), "ordinary cell");
+    assert_error_contains(fixture.try_apply(first_registration()), "ordinary cell");
 
     let mut fixture = DirectoryFixture::with_hosts(1);
     let as_host = RegisterStandaloneServer { name: host_name(1), ..first_registration() };
-    assert_error_contains(register(&mut fixture, as_host), "host h1 has this server's name");
+    assert_error_contains(fixture.try_apply(as_host), "host h1 has this server's name");
 }
 
 #[test]
@@ -137,10 +133,10 @@ fn address_changes_only_until_a_host_joins() {
     };
 
     let mut fixture = with_server();
-    assert_eq!(register(&mut fixture, at(1)), Ok(()));
+    assert_eq!(fixture.try_apply(at(1)), Ok(()));
     join(&mut fixture, 1).expect("a new machine");
-    assert_error_contains(register(&mut fixture, at(2)), "--fleet-address 10.0.1.1");
-    assert_eq!(register(&mut fixture, at(1)), Ok(()));
+    assert_error_contains(fixture.try_apply(at(2)), "--fleet-address 10.0.1.1");
+    assert_eq!(fixture.try_apply(at(1)), Ok(()));
 }
 
 #[test]
@@ -157,7 +153,7 @@ fn server_cannot_be_drained_replaced_or_given_other_roles() {
         HostCommand::AddHostRole { name: name(), role: HostRole::Worker, highest_member_id: NodeId(1) },
         HostCommand::RemoveHostRole { name: name(), role: HostRole::Router },
     ] {
-        assert_error_contains(fixture.apply_host_command(command), "is a standalone server");
+        assert_error_contains(fixture.try_apply(command), "is a standalone server");
     }
 }
 
@@ -165,22 +161,22 @@ fn server_cannot_be_drained_replaced_or_given_other_roles() {
 fn server_is_removed_only_after_its_cell_and_roles_have_moved_and_never_returns() {
     let mut fixture = with_server();
     let remove = || HostCommand::RemoveHost { name: host_name(SERVER) };
-    assert_error_contains(fixture.apply_host_command(remove()), "the only copy");
+    assert_error_contains(fixture.try_apply(remove()), "the only copy");
 
     retire_cell(&mut fixture);
     fixture.apply_ok(first_registration());
     assert_eq!(fixture.cell_record(STANDALONE_NAME).state, CellState::Retired);
     assert!(stored_server(&fixture).nodes.is_empty());
-    assert_error_contains(fixture.apply_host_command(remove()), "the only router");
+    assert_error_contains(fixture.try_apply(remove()), "the only router");
 
     for n in 1..=3 {
-        assert!(fixture.apply_host_command(remove()).is_err());
+        assert!(fixture.try_apply(remove()).is_err());
         join(&mut fixture, n).expect("the server does not count as one of the three");
     }
-    assert_eq!(fixture.apply_host_command(remove()), Ok(()));
+    assert_eq!(fixture.try_apply(remove()), Ok(()));
 
-    assert_error_contains(register(&mut fixture, first_registration()), "was removed");
+    assert_error_contains(fixture.try_apply(first_registration()), "was removed");
     let host = Box::new(HostRecord { token_digest: "another".into(), ..server_record() });
     let with_new_token = RegisterStandaloneServer { host, ..first_registration() };
-    assert_error_contains(register(&mut fixture, with_new_token), "was removed");
+    assert_error_contains(fixture.try_apply(with_new_token), "was removed");
 }

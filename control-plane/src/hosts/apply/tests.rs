@@ -64,22 +64,19 @@ pub fn node(cell: &str, n: u8) -> NodeRef {
 }
 
 impl DirectoryFixture {
-    pub fn apply_host_command(&mut self, command: HostCommand) -> Result<(), String> {
-        self.apply(command).map(drop).map_err(|rejection| rejection.to_string())
-    }
-
     pub fn invite(&mut self, digest: &str) {
-        self.apply_host_command(HostCommand::InviteHost {
+        self.try_apply(HostCommand::InviteHost {
             invitation_digest: digest.into(),
             az: az(1),
             roles: HostRoles::default(),
             lifetime_seconds: 60,
+            worker: None,
         })
         .expect("invited");
     }
 
     pub fn enrol(&mut self, invitation: &str, n: u8, host_record: HostRecord) -> Result<(), String> {
-        self.apply_host_command(HostCommand::EnrolHost {
+        self.try_apply(HostCommand::EnrolHost {
             invitation_digest: invitation.into(),
             name: host_name(n),
             record: Box::new(host_record),
@@ -96,7 +93,7 @@ impl DirectoryFixture {
     }
 
     pub fn set_maintenance_state(&mut self, n: u8, from: MaintenanceState, to: MaintenanceState) -> Result<(), String> {
-        self.apply_host_command(HostCommand::SetMaintenanceState { name: host_name(n), from, to })
+        self.try_apply(HostCommand::SetMaintenanceState { name: host_name(n), from, to })
     }
 }
 
@@ -130,7 +127,7 @@ fn invitation_admits_one_machine_before_it_expires() {
 
     fixture.time = Timestamp(60_001);
     assert_error_contains(fixture.enrol("2", 2, host_record(2)), "token expired at");
-    fixture.apply_host_command(HostCommand::RemoveHost { name: host_name(1) }).expect("the host has no node");
+    fixture.try_apply(HostCommand::RemoveHost { name: host_name(1) }).expect("the host has no node");
     fixture.invite("3");
     assert_error_contains(fixture.enrol("3", 1, host_record(1)), "--wipe");
 }
@@ -140,18 +137,15 @@ fn format_10_host_runs_at_most_one_node_and_is_removable_only_if_empty() {
     let mut fixture = DirectoryFixture::with_hosts(1);
     let place =
         |cell, n, desired| HostCommand::PlaceNode { name: host_name(1), node: node(cell, n), desired: Some(desired) };
-    fixture.apply_host_command(place("c1", 1, DesiredState::Run)).expect("the host is free");
-    assert_error_contains(fixture.apply_host_command(place("c1", 4, DesiredState::Run)), "already has node c1-1");
-    assert_error_contains(
-        fixture.apply_host_command(HostCommand::RemoveHost { name: host_name(1) }),
-        "node replace c1-1",
-    );
-    fixture.apply_host_command(place("c1", 1, DesiredState::Stop)).expect("placed");
-    assert_error_contains(fixture.apply_host_command(place("c2", 1, DesiredState::Run)), "already has node c1-1");
+    fixture.try_apply(place("c1", 1, DesiredState::Run)).expect("the host is free");
+    assert_error_contains(fixture.try_apply(place("c1", 4, DesiredState::Run)), "already has node c1-1");
+    assert_error_contains(fixture.try_apply(HostCommand::RemoveHost { name: host_name(1) }), "node replace c1-1");
+    fixture.try_apply(place("c1", 1, DesiredState::Stop)).expect("placed");
+    assert_error_contains(fixture.try_apply(place("c2", 1, DesiredState::Run)), "already has node c1-1");
     fixture
-        .apply_host_command(place("c1", 4, DesiredState::Run))
+        .try_apply(place("c1", 4, DesiredState::Run))
         .expect("a new node may replace a stopped node of the same cell");
-    assert_error_contains(fixture.apply_host_command(place("c1", 1, DesiredState::Run)), "runs another node");
+    assert_error_contains(fixture.try_apply(place("c1", 1, DesiredState::Run)), "runs another node");
 }
 
 #[test]
@@ -160,7 +154,7 @@ fn host_takes_one_node_of_each_cell_unless_it_has_changed_since_the_plan() {
     let mut add = |cell, n, expected_host_version| {
         let node = node(cell, n);
         let command = PlacementCommand::AddNode { name: host_name(1), expected_host_version, node, allocation: None };
-        fixture.apply(command).map(drop).map_err(|rejection| rejection.to_string())
+        fixture.try_apply(command)
     };
 
     assert_eq!(add("c1", 1, 1), Ok(()));
@@ -257,10 +251,13 @@ fn only_format_12_command_enrols_more_than_512_hosts() {
         let host_record = Box::new(HostRecord { address, machine, token_digest: n.to_string(), ..host_record(1) });
         fixture.invite(&invitation);
         if n == 512 {
-            assert_error_contains(fixture.enrol(&invitation, 1, (*host_record).clone()), "limit of 512 hosts");
+            let invitation_digest = invitation.clone();
+            let superseded =
+                HostCommand::EnrolHostV10 { invitation_digest, name: name.clone(), record: host_record.clone() };
+            assert_error_contains(fixture.try_apply(superseded), "limit of 512 hosts");
         }
         fixture
-            .apply_host_command(HostCommand::EnrolHostV12 { invitation_digest: invitation, name, record: host_record })
+            .try_apply(HostCommand::EnrolHost { invitation_digest: invitation, name, record: host_record })
             .expect("enrolled");
     }
 }
@@ -271,7 +268,7 @@ fn worker_role_encoding_is_stable() {
     assert_eq!(hex::encode(crate::directory::format::encode(&role)), "0c010172");
     let digest = "d".into();
     let worker = Some(role);
-    let invite = HostCommand::InviteHostV12 {
+    let invite = HostCommand::InviteHost {
         invitation_digest: digest,
         az: az(1),
         roles: HostRoles::default(),
@@ -313,7 +310,7 @@ async fn every_host_of_largest_fleet_can_report_and_restart() {
 #[test]
 fn host_removal_survives_restoring_an_older_directory() {
     let [mut older, mut newer] = [2, 2].map(DirectoryFixture::with_hosts);
-    newer.apply_host_command(HostCommand::RemoveHost { name: host_name(2) }).expect("the host has no nodes");
+    newer.try_apply(HostCommand::RemoveHost { name: host_name(2) }).expect("the host has no nodes");
     let restrictions = read::restrictions(&newer.store, None).expect("readable");
 
     older.apply_ok(MergeRestrictions { account: None, restrictions, must_send_to_cell: false });

@@ -45,11 +45,11 @@ fn directory_format_10_encodings_match_release() {
     for (name, command) in [
         (
             "InviteHost",
-            HostCommand::InviteHost { invitation_digest: "d".into(), az: host.az, roles, lifetime_seconds: 300 },
+            HostCommand::InviteHostV10 { invitation_digest: "d".into(), az: host.az, roles, lifetime_seconds: 300 },
         ),
         (
             "EnrolHost",
-            HostCommand::EnrolHost { invitation_digest: "d".into(), name: name(), record: Box::new(host_record(1)) },
+            HostCommand::EnrolHostV10 { invitation_digest: "d".into(), name: name(), record: Box::new(host_record(1)) },
         ),
         ("RemoveHost", HostCommand::RemoveHost { name: name() }),
         ("PlaceNode", HostCommand::PlaceNode { name: name(), node: node("c1", 2), desired: Some(DesiredState::Stop) }),

@@ -80,7 +80,7 @@ fn add_standbys(lines: &mut GoldenLines, account: AccountId) {
     lines.add("UnsentPage", &UnsentChangePage(changes.clone()));
     for command in [
         StandbyCommand::SetRegions { account, regions: vec!["r".into()] },
-        StandbyCommand::AddStandby {
+        StandbyCommand::AddStandbyV11 {
             account,
             cell: sample_cell_id(),
             observed_load: reserved,

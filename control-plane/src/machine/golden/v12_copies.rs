@@ -15,12 +15,8 @@ fn standby_command_encodings_match_release() {
 
     let zero = ResourceAmounts::default();
     let sync_point = SyncPoint { feed_position: 3, at: Timestamp(4) };
-    let command = StandbyCommand::AddStandbyWithoutFleetLimit {
-        account,
-        cell: sample_cell_id(),
-        observed_load: zero,
-        stored_usage: zero,
-    };
+    let command =
+        StandbyCommand::AddStandby { account, cell: sample_cell_id(), observed_load: zero, stored_usage: zero };
     lines.add("Command.AddCheckedStandby", &CommandEnvelope { time: Timestamp(300), command, caller: None });
 
     let command =

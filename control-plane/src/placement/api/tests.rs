@@ -4,7 +4,7 @@
 
 use crate::{
     directory::command::Command,
-    testing::{ADMIN_TOKEN, ControlPlaneFixture},
+    testing::{ADMIN_TOKEN, ControlPlaneFixture, assert_message_contains},
 };
 use bulkhead_api::{CellState, ClosedBy};
 use bulkhead_model::{
@@ -110,16 +110,12 @@ async fn bytes_used_by_other_accounts_cannot_be_reserved() {
     let ada = fixture.create_account_with("ada", json!({ "unlimited": ["bytes"] })).await;
     fixture.fake_cell.lock().reported_usage = CellUsage { bytes: 15 * GIB, ..CellUsage::default() };
     fixture.fake_cell.lock().stored_bytes.insert(ada, 2 * GIB);
-    fixture
-        .cx
-        .cell_monitor
-        .observe(&fixture.cx.cell_admin, &"c1".parse().expect("a valid name"), &fixture.cell_record("c1"))
-        .await;
+    fixture.observe_cell("c1").await;
 
     let (status, response) = put_setting(&fixture, ada, "reservation", json!({ "bytes": 8 * GIB })).await;
     assert_eq!(status, StatusCode::UNPROCESSABLE_ENTITY, "{response}");
     let reason = "only 7.0 GiB available; other accounts use or reserve 13.0 GiB";
-    assert!(response["message"].as_str().is_some_and(|message| message.contains(reason)), "{response}");
+    assert_message_contains(&response, reason);
     assert_eq!(put_setting(&fixture, ada, "reservation", json!({ "bytes": 7 * GIB })).await.0, StatusCode::OK);
 }
 
@@ -137,7 +133,7 @@ async fn account_without_region_stays_in_default_region() {
     assert_eq!(status, StatusCode::SERVICE_UNAVAILABLE, "{response}");
 
     let reason = "c2: it is in eu-west (allow it with `--region eu-west`)";
-    assert!(response["message"].as_str().is_some_and(|message| message.contains(reason)), "{response}");
+    assert_message_contains(&response, reason);
     assert_eq!(fixture.request_account("eve", json!({ "regions": ["eu-west"] })).await.1["cell"], "c2");
 }
 
@@ -156,7 +152,7 @@ async fn region_is_not_guessed_when_there_are_several() {
     let (status, response) = fixture.request_account("bob", json!({})).await;
     assert_eq!(status, StatusCode::UNPROCESSABLE_ENTITY, "{response}");
     let reason = "cells in ap-south, eu-west but none in its default region, us-east-1";
-    assert!(response["message"].as_str().is_some_and(|message| message.contains(reason)), "{response}");
+    assert_message_contains(&response, reason);
 }
 
 #[tokio::test]

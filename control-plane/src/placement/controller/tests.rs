@@ -9,7 +9,7 @@ use crate::{
     directory::read,
     limits::STAMP_ATTEMPTS_MAX,
     placement::{plan::headroom::blueprint_to_stamp, rules::headroom::retry_backoff},
-    testing::ControlPlaneFixture,
+    testing::{ControlPlaneFixture, assert_message_contains},
 };
 use bulkhead_api::{CellState, ClosedBy};
 use bulkhead_model::api::cell::{CellUsage, StorageAmount};
@@ -55,8 +55,7 @@ async fn dev_blueprint_is_stamped_only_if_it_is_configured() {
 /// Sets the usage that the fake cell reports, and makes the cell monitor observe the cell.
 async fn observe_cell_with_used_bytes(fixture: &ControlPlaneFixture, bytes: u64) {
     fixture.fake_cell.lock().reported_usage = CellUsage { bytes, ..CellUsage::default() };
-    let cell = "c1".parse().expect("a valid name");
-    fixture.cx.cell_monitor.observe(&fixture.cx.cell_admin, &cell, &fixture.cell_record("c1")).await;
+    fixture.observe_cell("c1").await;
 }
 
 /// Observes the cell with this usage, and then lets the controller check it.
@@ -128,7 +127,7 @@ async fn down_cell_gets_no_accounts_and_adds_no_headroom_until_it_returns() {
         let (status, response) = create_account(&fixture, 1).await;
         assert_eq!((status, &response["code"]), (StatusCode::SERVICE_UNAVAILABLE, &json!("no_room")), "{response}");
         let reason = "c1: it is down: node c1-1 is waiting for a majority";
-        assert!(response["message"].as_str().is_some_and(|message| message.contains(reason)), "{response}");
+        assert_message_contains(&response, reason);
 
         let fleet = get_fleet().await;
         assert_eq!((&fleet["headroom_percent"], &fleet["cells"][0]["ready"]), (&json!(0), &json!(0)), "{fleet}");
@@ -183,10 +182,7 @@ async fn cell_without_majority_gets_no_account_and_email_stays_free() {
 
     let (status, response) = create_account(&fixture, 1).await;
     assert_eq!((status, &response["code"]), (StatusCode::SERVICE_UNAVAILABLE, &json!("no_room")), "{response}");
-    assert!(
-        response["message"].as_str().is_some_and(|message| message.contains("c1: it is not serving requests")),
-        "{response}"
-    );
+    assert_message_contains(&response, "c1: it is not serving requests");
 
     fixture.fake_cell.lock().has_lost_quorum = false;
     assert_eq!(create_account(&fixture, 1).await.0, StatusCode::CREATED);
@@ -201,8 +197,7 @@ async fn used_capacity_includes_stored_bytes_and_unused_reservations() {
         let reserved_unused = reserved_unused.map(|gib| StorageAmount { bytes: gib * GIB, objects: 0 });
         fixture.fake_cell.lock().reported_usage =
             CellUsage { bytes: stored_gib * GIB, reserved_unused, ..CellUsage::default() };
-        let cell = "c1".parse().expect("a valid name");
-        fixture.cx.cell_monitor.observe(&fixture.cx.cell_admin, &cell, &fixture.cell_record("c1")).await;
+        fixture.observe_cell("c1").await;
         let (_, fleet) = fixture.call_api(Method::GET, "/v1/fleet", None).await;
         assert_eq!(fleet["cells"][0]["dimensions"][1]["used"], used_gib * GIB, "{stored_gib} {reserved_unused:?}");
         let (status, response) = create_account(&fixture, usize::from(used_gib == 9)).await;
@@ -229,7 +224,7 @@ async fn cell_running_uncertified_build_is_closed_until_build_is_certified() {
 
     let (status, response) = create_account(&fixture, 1).await;
     assert_eq!(status, StatusCode::SERVICE_UNAVAILABLE);
-    assert!(response["message"].as_str().is_some_and(|reason| reason.contains("`bulkhead cell stamp`")), "{response}");
+    assert_message_contains(&response, "`bulkhead cell stamp`");
     fixture.fake_cell.lock().build = None;
     observe_and_check(&fixture, &controller, 0).await;
     assert_eq!(fixture.cell_record("c1").state, CellState::Active, "the cell runs its certified build again");
@@ -255,10 +250,7 @@ async fn unobserved_cell_is_observed_before_placement() {
     fixture.fake_cell.lock().build = Some("0.2.0".into());
     let (status, response) = create_account(&fixture, 1).await;
     assert_eq!(status, StatusCode::SERVICE_UNAVAILABLE);
-    assert!(
-        response["message"].as_str().is_some_and(|reason| reason.contains("is for another build, 0.1.0;")),
-        "{response}"
-    );
+    assert_message_contains(&response, "is for another build, 0.1.0;");
 }
 
 #[tokio::test]
@@ -450,10 +442,6 @@ async fn erasure_coded_cell_full_of_small_objects_gets_no_accounts() {
     let fixture = ControlPlaneFixture::start().await;
     fixture.fake_cell.lock().reported_usage =
         CellUsage { bytes: 9 * GIB, replication_overhead: Some(6 * GIB), ..CellUsage::default() };
-    fixture
-        .cx
-        .cell_monitor
-        .observe(&fixture.cx.cell_admin, &"c1".parse().expect("a valid name"), &fixture.cell_record("c1"))
-        .await;
+    fixture.observe_cell("c1").await;
     assert_eq!(create_account(&fixture, 0).await.0, StatusCode::SERVICE_UNAVAILABLE);
 }

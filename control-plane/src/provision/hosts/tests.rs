@@ -7,7 +7,10 @@ use crate::{
         read,
         record::hosts::{HostRecord, MaintenanceState, WorkerRole},
     },
-    hosts::{apply::tests::host_record, plan::hosts_with_problems},
+    hosts::{
+        apply::tests::{host_name, host_record},
+        plan::hosts_with_problems,
+    },
     limits::hosts::HOST_UNREACHABLE_AFTER,
     provision::{long_poll::desired_state_etag, rollout_provisioner::RolloutProvisioner as _},
     testing::ControlPlaneFixture,
@@ -17,13 +20,9 @@ use bulkhead_hosting::{
     limits::HEARTBEAT_INTERVAL,
     protocol::{HostDesiredState, HostReport, HostRoles, Secret},
 };
-use bulkhead_model::{HostName, NodeId};
+use bulkhead_model::NodeId;
 use std::pin::pin;
 use tokio::time::{advance, pause, timeout};
-
-fn host_name(n: u8) -> HostName {
-    format!("h{n}").parse().expect("a valid name")
-}
 
 /// Returns a provisioner with two hosts. Host 1 runs the control plane, and host 2 has no role.
 async fn provisioner_with_two_hosts(fixture: &ControlPlaneFixture) -> HostProvisioner {
@@ -39,21 +38,15 @@ async fn provisioner_with_two_hosts(fixture: &ControlPlaneFixture) -> HostProvis
 }
 
 async fn enrol_host(fixture: &ControlPlaneFixture, n: u8, record: HostRecord, worker: Option<WorkerRole>) {
-    let invitation = record.token_digest.clone();
-    let digest = invitation.clone();
+    let digest = record.token_digest.clone();
     let az = record.az.clone();
     let roles = HostRoles::default();
-    let lifetime_seconds = 60;
-    let invite = match worker {
-        Some(_) => HostCommand::InviteHostV12 { invitation_digest: digest, az, roles, lifetime_seconds, worker },
-        None => HostCommand::InviteHost { invitation_digest: digest, az, roles, lifetime_seconds },
-    };
-
-    for command in
-        [invite, HostCommand::EnrolHost { invitation_digest: invitation, name: host_name(n), record: Box::new(record) }]
-    {
-        fixture.cx.directory.propose(command).await.expect("applied");
-    }
+    fixture
+        .propose(HostCommand::InviteHost { invitation_digest: digest.clone(), az, roles, lifetime_seconds: 60, worker })
+        .await;
+    fixture
+        .propose(HostCommand::EnrolHost { invitation_digest: digest, name: host_name(n), record: Box::new(record) })
+        .await;
 }
 
 fn desired_state(provisioner: &HostProvisioner, n: u8) -> HostDesiredState {

@@ -239,14 +239,7 @@ mod tests {
     use bulkhead_api::CellState;
 
     fn node(number: u64) -> CellNode {
-        let address = ([127, 0, 0, 1], 1).into();
-        CellNode {
-            node: NodeId(number),
-            az: "az-a".parse().expect("a valid name"),
-            s3: address,
-            admin: address,
-            peer: address,
-        }
+        CellNode { node: NodeId(number), ..crate::machine::tests::node() }
     }
 
     fn added_and_removed_json(desired: DesiredMachines) -> String {

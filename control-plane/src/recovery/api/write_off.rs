@@ -196,14 +196,13 @@ async fn node_rejection_reason(cx: &Context, id: &CellId, node: &CellNode) -> Op
 #[expect(clippy::disallowed_methods, reason = "the `json!` macro calls `unwrap`")]
 mod tests {
     use super::*;
-    use crate::{recovery::controller::write_off, testing::ControlPlaneFixture};
+    use crate::{
+        recovery::controller::write_off,
+        testing::{ControlPlaneFixture, error_message},
+    };
     use bulkhead_api::CellState;
     use http::Method;
-    use serde_json::{Value, json};
-
-    fn message(response: &Value) -> &str {
-        response["message"].as_str().unwrap_or_default()
-    }
+    use serde_json::json;
 
     #[tokio::test]
     async fn write_off_requires_cell_without_data_and_lists_its_accounts() {
@@ -216,8 +215,7 @@ mod tests {
             fixture.propose(Command::ClaimBucket { bucket: bucket.into(), account }).await;
         }
 
-        let record = fixture.cell_record("c1");
-        fixture.cx.cell_monitor.observe(&fixture.cx.cell_admin, &"c1".parse().expect("a valid name"), &record).await;
+        fixture.observe_cell("c1").await;
         let (_, impact) = fixture.call_api(Method::GET, "/v1/cells/c1/write-off", None).await;
         assert_eq!((&impact["accounts"], &impact["buckets"]), (&json!(2), &json!(2)), "{impact}");
         assert_eq!((&impact["held"]["bytes"], &impact["largest"][0]["account_id"]), (&json!(0), &json!(ada_id)));
@@ -226,7 +224,7 @@ mod tests {
         let write_off = async || fixture.call_api(Method::POST, "/v1/cells/c1/write-off", None).await;
         let (status, response) = write_off().await;
         assert_eq!(status, StatusCode::CONFLICT);
-        assert!(message(&response).contains("node 1 is running and still has data"), "{response}");
+        assert!(error_message(&response).contains("node 1 is running and still has data"), "{response}");
 
         fixture.fake_cell.lock().has_empty_disk = true;
         assert_eq!(
@@ -237,12 +235,12 @@ mod tests {
         let (status, operation) = write_off().await;
         assert_eq!((status, &operation["state"]), (StatusCode::ACCEPTED, &json!("running")), "{operation}");
         let restore = async || fixture.call_api(Method::POST, &format!("/v1/accounts/{eve_id}/restore"), None).await;
-        assert!(message(&restore().await.1).contains("only be restored from a backup"), "{:?}", restore().await);
+        assert!(error_message(&restore().await.1).contains("only be restored from a backup"), "{:?}", restore().await);
         write_off::run_pass(&fixture.cx.directory).await.expect("readable");
 
         let (status, response) = restore().await;
         assert_eq!(status, StatusCode::NOT_FOUND);
-        assert!(message(&response).contains("written off with its cell c1"), "{response}");
+        assert!(error_message(&response).contains("written off with its cell c1"), "{response}");
         assert_eq!(fixture.cell_record("c1").state, CellState::Dismantling { release_name: false });
         assert_eq!(write_off().await.0, StatusCode::CONFLICT);
 

@@ -12,11 +12,7 @@ use crate::{
     },
     transfers::moves,
 };
-use bulkhead_model::{
-    AccountId, CellId, Epoch,
-    api::control_plane::ResourceAmounts,
-    routing::{AccountRoute, RoutingChange},
-};
+use bulkhead_model::{AccountId, CellId, Epoch, api::control_plane::ResourceAmounts};
 use std::collections::BTreeMap;
 
 pub fn apply_hold_command(changes: &mut ChangeSet<'_>, command: HoldCommand) -> ApplyResult {
@@ -77,10 +73,7 @@ fn relocate_account(
     }
 
     if is_routed(account.state) {
-        changes.publish_routing_change(&RoutingChange::Account {
-            account: id,
-            route: AccountRoute { cell: to.clone(), epoch },
-        });
+        changes.publish_account_route(id, to.clone(), epoch);
     }
 
     changes.put_account(id, &Account { cell: to, epoch, ..account })?;

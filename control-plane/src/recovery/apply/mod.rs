@@ -39,7 +39,7 @@ use bulkhead_api::{CellState, ClosedBy};
 use bulkhead_model::{
     AccessKeyId, AccountId, CellId, ClaimId, FleetId,
     api::control_plane::{AccountState, ResourceAmounts},
-    routing::{AccountRoute, RoutingChange},
+    routing::RoutingChange,
 };
 use bulkhead_raft_store::StoreError;
 use std::collections::BTreeMap;
@@ -329,10 +329,7 @@ fn add_account(changes: &mut ChangeSet<'_>, cell: &CellId, imported: ImportedAcc
 
     changes.put_email(&normalized_email, id);
     changes.put_account(id, &record)?;
-    changes.publish_routing_change(&RoutingChange::Account {
-        account: id,
-        route: AccountRoute { cell: record.cell, epoch: record.epoch },
-    });
+    changes.publish_account_route(id, record.cell, record.epoch);
     Ok(true)
 }
 
@@ -395,10 +392,7 @@ fn update_account(
 
     if imported.epoch > existing.epoch {
         existing.epoch = imported.epoch;
-        changes.publish_routing_change(&RoutingChange::Account {
-            account: id,
-            route: AccountRoute { cell: existing.cell.clone(), epoch: existing.epoch },
-        });
+        changes.publish_account_route(id, existing.cell.clone(), existing.epoch);
     }
 
     if existing != original {

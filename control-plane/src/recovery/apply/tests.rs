@@ -4,7 +4,7 @@ use crate::{
     directory::{
         command::{
             Command, Proposal, RecoveryStep, Rejection,
-            recovery::{ImportedAccount, ImportedBucket, ImportedCell, ImportedRow},
+            recovery::{ImportedAccount, ImportedBucket, ImportedCell, ImportedRow, to_imported_account},
         },
         format, keys, read,
         record::fleet::RecoveryState,
@@ -13,36 +13,20 @@ use crate::{
         DirectoryMachine,
         tests::{DirectoryFixture, account_id, cell_id, key_id},
     },
+    recovery::rules::compare::tests::stored_account,
     routing,
 };
 use bulkhead_api::{CellNode, CellState};
 use bulkhead_model::{
-    AccountId, ClaimId, Epoch, FleetId, NodeId, Timestamp,
+    AccountId, ClaimId, FleetId, NodeId, Timestamp,
     api::control_plane::{AccountState, Quota, ResourceAmounts},
 };
 use bulkhead_raft_store::StateMachine as _;
 
 const FLEET: FleetId = FleetId(7);
 
-fn recovery_command(step: RecoveryStep) -> Command {
-    Command::Recover(step)
-}
-
 pub fn imported_account(n: u64) -> ImportedAccount {
-    ImportedAccount {
-        account: account_id(n),
-        display_name: format!("Account {n}"),
-        email: format!("A{n}@example.com"),
-        epoch: Epoch(1),
-        keys: vec![key_id(n)],
-        limits: Default::default(),
-        limits_version: 0,
-        quota: Quota::default(),
-        reserved: ResourceAmounts::default(),
-        suspended: false,
-        disabled_keys: Vec::new(),
-        settings_version: 0,
-    }
+    to_imported_account(&stored_account(n), vec![key_id(n)])
 }
 
 fn bucket(name: &str, n: u64, claim: u64) -> ImportedBucket {
@@ -56,11 +40,11 @@ fn owner_and_committed(fixture: &DirectoryFixture, name: &str) -> Option<(Accoun
 #[test]
 fn fleet_id_never_changes() {
     let mut fixture = DirectoryFixture::default();
-    fixture.apply_ok(recovery_command(RecoveryStep::InitialiseFleet { fleet: FLEET }));
-    fixture.apply_ok(recovery_command(RecoveryStep::InitialiseFleet { fleet: FleetId(8) }));
+    fixture.apply_ok(Command::Recover(RecoveryStep::InitialiseFleet { fleet: FLEET }));
+    fixture.apply_ok(Command::Recover(RecoveryStep::InitialiseFleet { fleet: FleetId(8) }));
     assert_eq!(read::fleet(&fixture.store).expect("readable").map(|fleet| fleet.id), Some(FLEET));
     let result =
-        fixture.apply(recovery_command(RecoveryStep::StartRecovery { fleet: FleetId(8), snapshot_hash: None }));
+        fixture.apply(Command::Recover(RecoveryStep::StartRecovery { fleet: FleetId(8), snapshot_hash: None }));
     assert_eq!(result, Err(Rejection::FleetIdAlreadySet(FLEET)), "a recovery can start only in an empty directory");
 }
 
@@ -72,7 +56,7 @@ fn import_from_cell_never_reassigns_names() {
     let suspended = ImportedAccount { suspended: true, settings_version: 2, ..imported_account(4) };
     let accounts = vec![imported_account(2), same_email, suspended];
     for _ in 0..2 {
-        fixture.apply_ok(recovery_command(RecoveryStep::ImportAccounts {
+        fixture.apply_ok(Command::Recover(RecoveryStep::ImportAccounts {
             cell: cell_id("c2"),
             accounts: accounts.clone(),
         }));
@@ -90,7 +74,7 @@ fn import_from_cell_never_reassigns_names() {
     let buckets =
         vec![bucket("theirs", 2, 40), bucket("mine", 2, 41), bucket("nobody's", 9, 42), bucket("more", 2, 43)];
     for _ in 0..2 {
-        fixture.apply_ok(recovery_command(RecoveryStep::ImportBuckets { buckets: buckets.clone() }));
+        fixture.apply_ok(Command::Recover(RecoveryStep::ImportBuckets { buckets: buckets.clone() }));
     }
 
     assert_eq!(owner_and_committed(&fixture, "theirs"), Some((account_id(2), true)));
@@ -110,10 +94,10 @@ fn newer_limits_and_settings_of_a_cell_win_over_older_ones() {
     let quota = Quota { bytes: Some(5), ..Quota::default() };
     let newer =
         ImportedAccount { quota, settings_version: 3, suspended: true, keys: vec![key_id(8)], ..imported_account(1) };
-    fixture.apply_ok(recovery_command(RecoveryStep::ImportAccounts { cell: cell_id("c1"), accounts: vec![newer] }));
+    fixture.apply_ok(Command::Recover(RecoveryStep::ImportAccounts { cell: cell_id("c1"), accounts: vec![newer] }));
 
     let older = ImportedAccount { settings_version: 2, ..imported_account(1) };
-    fixture.apply_ok(recovery_command(RecoveryStep::ImportAccounts { cell: cell_id("c1"), accounts: vec![older] }));
+    fixture.apply_ok(Command::Recover(RecoveryStep::ImportAccounts { cell: cell_id("c1"), accounts: vec![older] }));
     let stored = read::account(&fixture.store, account_id(1)).expect("readable").expect("known");
     assert_eq!((stored.state, stored.quota, stored.settings_version), (AccountState::Suspended, quota, 3));
     assert_eq!(stored.keys, [key_id(1), key_id(8)]);
@@ -126,7 +110,7 @@ fn reservations_are_imported_from_the_cell() {
     for (settings_version, bytes, expected) in [(1, 100, 100), (1, 100, 100), (2, 30, 30), (1, 100, 30)] {
         let imported = ImportedAccount { reserved: reserved(bytes), settings_version, ..imported_account(1) };
         fixture
-            .apply_ok(recovery_command(RecoveryStep::ImportAccounts { cell: cell_id("c1"), accounts: vec![imported] }));
+            .apply_ok(Command::Recover(RecoveryStep::ImportAccounts { cell: cell_id("c1"), accounts: vec![imported] }));
         let account_reserved =
             read::account(&fixture.store, account_id(1)).expect("readable").map(|stored| stored.reserved);
         let cell_reserved = read::cell(&fixture.store, &cell_id("c1")).expect("readable").map(|stored| stored.reserved);
@@ -141,7 +125,7 @@ fn account_possibly_undeleted_since_snapshot_is_not_purged() {
         fixture.apply_ok(Command::SoftDeleteAccount { account: account_id(1), undelete_window_seconds: 0 });
         let import_command = |suspended, settings_version| {
             let accounts = vec![ImportedAccount { suspended, settings_version, ..imported_account(1) }];
-            recovery_command(RecoveryStep::ImportAccounts { cell: cell_id("c1"), accounts })
+            Command::Recover(RecoveryStep::ImportAccounts { cell: cell_id("c1"), accounts })
         };
 
         let account_state = |fixture: &DirectoryFixture| {
@@ -158,22 +142,22 @@ fn account_possibly_undeleted_since_snapshot_is_not_purged() {
 #[test]
 fn stale_records_are_dropped_only_during_recovery() {
     let mut fixture = DirectoryFixture::with_cells(&["c1"], 10).with_account(1).with_account(2);
-    fixture.apply_ok(recovery_command(RecoveryStep::ImportBuckets {
+    fixture.apply_ok(Command::Recover(RecoveryStep::ImportBuckets {
         buckets: vec![bucket("a", 1, 5), bucket("b", 1, 6)],
     }));
     let drop_buckets = || {
-        recovery_command(RecoveryStep::DropBuckets {
+        Command::Recover(RecoveryStep::DropBuckets {
             buckets: vec![("a".into(), ClaimId(5)), ("b".into(), ClaimId(5))],
         })
     };
     let drop_accounts =
-        || recovery_command(RecoveryStep::DropKeysAndAccounts { keys: vec![key_id(1)], accounts: vec![account_id(2)] });
+        || Command::Recover(RecoveryStep::DropKeysAndAccounts { keys: vec![key_id(1)], accounts: vec![account_id(2)] });
     for command in [drop_buckets(), drop_accounts()] {
         assert_eq!(fixture.apply(command), Err(Rejection::NotRecovering));
     }
 
-    fixture.apply_ok(recovery_command(RecoveryStep::InitialiseFleet { fleet: FLEET }));
-    fixture.apply_ok(recovery_command(RecoveryStep::MarkOutOfDate));
+    fixture.apply_ok(Command::Recover(RecoveryStep::InitialiseFleet { fleet: FLEET }));
+    fixture.apply_ok(Command::Recover(RecoveryStep::MarkOutOfDate));
     fixture.apply_ok(drop_buckets());
     fixture.apply_ok(drop_accounts());
     assert_eq!(
@@ -187,8 +171,8 @@ fn stale_records_are_dropped_only_during_recovery() {
     assert!(read::account(&fixture.store, account_id(2)).expect("readable").is_none());
     assert!(read::account_id_by_email(&fixture.store, "a2@example.com").expect("readable").is_none());
     assert_eq!(read::cell(&fixture.store, &cell_id("c1")).expect("readable").map(|cell| cell.account_count), Some(1));
-    fixture.apply_ok(recovery_command(RecoveryStep::FinishComparison { last_claim: ClaimId(70) }));
-    fixture.apply_ok(recovery_command(RecoveryStep::AdvanceRoutingVersion { to: 900 }));
+    fixture.apply_ok(Command::Recover(RecoveryStep::FinishComparison { last_claim: ClaimId(70) }));
+    fixture.apply_ok(Command::Recover(RecoveryStep::AdvanceRoutingVersion { to: 900 }));
 
     let meta = read::meta(&fixture.store).expect("readable");
     assert_eq!((meta.routing_version, meta.last_claim), (900, ClaimId(70)));
@@ -217,18 +201,18 @@ fn snapshot_import_into_empty_directory_preserves_counts() {
     }
 
     let mut recovered_directory = DirectoryFixture::default();
-    let import = |rows: &[ImportedRow]| recovery_command(RecoveryStep::ImportSnapshotRows { rows: rows.to_vec() });
+    let import = |rows: &[ImportedRow]| Command::Recover(RecoveryStep::ImportSnapshotRows { rows: rows.to_vec() });
     assert_eq!(recovered_directory.apply(import(&rows)), Err(Rejection::NotRecovering));
     recovered_directory
-        .apply_ok(recovery_command(RecoveryStep::StartRecovery { fleet: FLEET, snapshot_hash: Some("digest".into()) }));
+        .apply_ok(Command::Recover(RecoveryStep::StartRecovery { fleet: FLEET, snapshot_hash: Some("digest".into()) }));
     for _ in 0..2 {
         rows.chunks(3).for_each(|rows| recovered_directory.apply_ok(import(rows)));
     }
 
     let early_result =
-        recovered_directory.apply(recovery_command(RecoveryStep::FinishComparison { last_claim: ClaimId(0) }));
+        recovered_directory.apply(Command::Recover(RecoveryStep::FinishComparison { last_claim: ClaimId(0) }));
     assert_eq!(early_result, Err(Rejection::NotRecovering), "the snapshot import may be incomplete");
-    recovered_directory.apply_ok(recovery_command(RecoveryStep::FinishImport));
+    recovered_directory.apply_ok(Command::Recover(RecoveryStep::FinishImport));
     assert_eq!(recovered_directory.apply(import(&rows)), Err(Rejection::NotRecovering));
 
     let read_state = |fixture: &DirectoryFixture| {
@@ -275,7 +259,7 @@ fn cell_stamped_after_snapshot_serves_its_accounts_again() {
     };
 
     for (name, is_certificate_waived) in [("c1", true), ("c2", false)] {
-        fixture.apply_ok(recovery_command(RecoveryStep::ImportCell(imported_cell(name, is_certificate_waived))));
+        fixture.apply_ok(Command::Recover(RecoveryStep::ImportCell(imported_cell(name, is_certificate_waived))));
     }
 
     let stored = |name| read::cell(&fixture.store, &cell_id(name)).expect("readable").expect("known");
@@ -295,7 +279,7 @@ fn temporary_cell_is_imported_closed_and_removable_from_format_13_on() {
     let id = cell_id("drill-1");
     let import_in_format = |version| {
         let mut fixture = DirectoryFixture::default();
-        let command = recovery_command(RecoveryStep::ImportCell(ImportedCell {
+        let command = Command::Recover(RecoveryStep::ImportCell(ImportedCell {
             cell: id.clone(),
             blueprint: "temporary-0123456789ab".into(),
             blueprint_hash: "h1".into(),

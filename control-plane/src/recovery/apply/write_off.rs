@@ -94,10 +94,8 @@ pub fn remove_accounts(changes: &mut ChangeSet<'_>, id: CellId, account_ids: BTr
         let display_name = record.display_name;
         let email = record.email;
         let written_off_at = changes.command_time();
-        changes.put_written_off_account(
-            account,
-            &WrittenOffAccount { cell: id.clone(), display_name, email, written_off_at },
-        );
+        let written_off = WrittenOffAccount { cell: id.clone(), display_name, email, written_off_at };
+        changes.put(keys::WRITTEN_OFF, keys::account(account), &written_off);
         last_account = Some(account);
     }
 
@@ -157,7 +155,7 @@ pub fn release_buckets(changes: &mut ChangeSet<'_>, id: CellId, names: BTreeSet<
     for name in names {
         let Some(bucket) = read::bucket(changes.view, &name)? else { continue };
         if read::written_off_account(changes.view, bucket.account)?.is_some_and(|record| record.cell == id) {
-            changes.put_written_off_bucket(bucket.account, &name);
+            changes.put(keys::WRITTEN_OFF, keys::written_off_bucket(bucket.account, &name), &());
             if changes.format_version >= V13 {
                 changes.put(keys::META, keys::reserved_bucket_name(&name), &ReservedBucketName(bucket.account));
             }

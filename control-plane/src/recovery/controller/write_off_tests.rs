@@ -5,18 +5,14 @@ use crate::{
     cells::controller::tests::run_fresh_controller_once,
     directory::{command::Command, keys, read},
     limits::{WRITE_OFF_ACCOUNTS_PER_COMMAND, WRITE_OFF_SCAN_BATCH},
-    machine::tests::new_account,
+    machine::tests::{c1, new_account},
     recovery::rules::compare::{CellContents, tests::stored_account},
     testing::ControlPlaneFixture,
 };
 use bulkhead_api::{CellState, OperationState};
-use bulkhead_model::{AccountId, CellId, api::cell::StoredAccount};
+use bulkhead_model::{AccountId, api::cell::StoredAccount};
 use bulkhead_raft_store::StateReader as _;
 use futures::{StreamExt as _, stream};
-
-fn c1() -> CellId {
-    "c1".parse().expect("a valid name")
-}
 
 fn account(n: usize) -> AccountId {
     AccountId::new(AccountId::FIRST + n as u64).expect("in range")

@@ -17,12 +17,8 @@ use bulkhead_api::CellState;
 use bulkhead_model::{CellId, Timestamp, api::control_plane::ResourceAmounts};
 
 impl DirectoryFixture {
-    fn apply_rollout_command(&mut self, command: RolloutCommand) -> Result<(), String> {
-        self.apply(command).map(drop).map_err(|rejection| rejection.to_string())
-    }
-
     fn start_rollout(&mut self, build: &str, waves: Vec<Wave>) -> Result<(), String> {
-        self.apply_rollout_command(RolloutCommand::StartRollout(Box::new(BuildRollout {
+        self.try_apply(RolloutCommand::StartRollout(Box::new(BuildRollout {
             build: build.into(),
             ..sample_rollout(waves)
         })))
@@ -33,7 +29,7 @@ impl DirectoryFixture {
     }
 
     fn update_rollout(&mut self, next: BuildRollout) -> Result<(), String> {
-        self.apply_rollout_command(RolloutCommand::UpdateRollout { next: Box::new(next), step_description: None })
+        self.try_apply(RolloutCommand::UpdateRollout { next: Box::new(next), step_description: None })
     }
 }
 
@@ -51,13 +47,10 @@ fn build_is_on_trial_until_finished_and_then_cannot_be_rolled_back() {
     let mut fixture = DirectoryFixture::default();
     fixture.start_rollout("2", Vec::new()).expect("no other rollout exists");
     assert_error_contains(fixture.start_rollout("3", Vec::new()), "is under way");
-    assert_error_contains(
-        fixture.apply_rollout_command(RolloutCommand::FinishRollout),
-        "has not reached every process",
-    );
+    assert_error_contains(fixture.try_apply(RolloutCommand::FinishRollout), "has not reached every process");
 
     let done = BuildRollout { state: RolloutState::AwaitingFinish, ..fixture.rollout() };
-    fixture.apply_rollout_command(RolloutCommand::PauseRollout).expect("the rollout is running");
+    fixture.try_apply(RolloutCommand::PauseRollout).expect("the rollout is running");
     assert_error_contains(fixture.update_rollout(done.clone()), "has changed in the meantime");
     fixture
         .update_rollout(BuildRollout { version: fixture.rollout().version, ..done })
@@ -71,7 +64,7 @@ fn build_is_on_trial_until_finished_and_then_cannot_be_rolled_back() {
     );
 
     assert_eq!(fixture.rollout().trial_build(), Some("2"));
-    fixture.apply_rollout_command(RolloutCommand::FinishRollout).expect("the rollout has reached every process");
+    fixture.try_apply(RolloutCommand::FinishRollout).expect("the rollout has reached every process");
     assert!(
         fixture.rollout().is_in_progress() && fixture.rollout().criteria.finishes_automatically,
         "processes that joined since the last wave are upgraded before the rollout finishes"
@@ -82,7 +75,7 @@ fn build_is_on_trial_until_finished_and_then_cannot_be_rolled_back() {
         .expect("the rollout's version is current");
     assert_eq!(fixture.rollout().trial_build(), None);
     assert_error_contains(
-        fixture.apply_rollout_command(RolloutCommand::RollBackRollout),
+        fixture.try_apply(RolloutCommand::RollBackRollout),
         "writes formats that the previous build cannot read",
     );
 }
@@ -141,9 +134,7 @@ fn certification_cell_never_opens_and_build_stays_proven_after_rollback() {
             proven_at: Timestamp(1),
             certificate_digest: None,
         };
-        fixture
-            .apply_rollout_command(RolloutCommand::RecordBuildProof(proof_from_bake))
-            .expect("a proof is never rejected");
+        fixture.try_apply(RolloutCommand::RecordBuildProof(proof_from_bake)).expect("a proof is never rejected");
     }
 
     let proofs = |fixture: &DirectoryFixture| {
@@ -153,6 +144,6 @@ fn certification_cell_never_opens_and_build_stays_proven_after_rollback() {
 
     assert_eq!(proofs(&fixture), [Some(true), Some(false)]);
     fixture.update_rollout(with_restart(fixture.rollout())).expect("the rollout's version is current");
-    fixture.apply_rollout_command(RolloutCommand::RollBackRollout).expect("the rollout is running");
+    fixture.try_apply(RolloutCommand::RollBackRollout).expect("the rollout is running");
     assert_eq!(proofs(&fixture), [Some(true), None]);
 }

@@ -3,8 +3,8 @@
 #![expect(clippy::disallowed_methods, reason = "the `json!` macro calls `unwrap`")]
 
 use super::advance_rollouts;
-use crate::testing::{ControlPlaneFixture, MACHINE_TOKEN};
-use bulkhead_model::{CellId, api::control_plane::ProcessSettings};
+use crate::testing::{ControlPlaneFixture, MACHINE_TOKEN, assert_message_contains};
+use bulkhead_model::api::control_plane::ProcessSettings;
 use http::{Method, StatusCode};
 use serde_json::{Value, json};
 use std::time::Duration;
@@ -24,8 +24,7 @@ async fn show(fixture: &ControlPlaneFixture, path: &str) -> Value {
 /// Checks the health of every cell, and then takes one step of the rollout.
 async fn step_rollout(fixture: &ControlPlaneFixture) {
     for name in ["c1", "c2"] {
-        let cell: CellId = name.parse().expect("a valid name");
-        fixture.cx.cell_monitor.observe(&fixture.cx.cell_admin, &cell, &fixture.cell_record(name)).await;
+        fixture.observe_cell(name).await;
     }
     advance_rollouts(&fixture.cx.directory, &fixture.cx.cell_monitor, fixture.cx.env.clock.wall_time())
         .await
@@ -141,7 +140,7 @@ async fn critical_change_requires_current_expected_version() {
     let fixture = fixture_with_two_cells().await;
     let (status, response) = put(&fixture, RETRY_PERCENT_PATH, json!({ "value": 5 })).await;
     assert_eq!((status, &response["code"]), (StatusCode::UNPROCESSABLE_ENTITY, &json!("refused")), "{response}");
-    assert!(response["message"].as_str().is_some_and(|message| message.contains("it is at version 0")), "{response}");
+    assert_message_contains(&response, "it is at version 0");
 
     let immediate_change =
         |value: u64, version: u64| json!({ "value": value, "expected_version": version, "bake_seconds": 0 });
@@ -149,7 +148,7 @@ async fn critical_change_requires_current_expected_version() {
 
     let (status, response) = put(&fixture, RETRY_PERCENT_PATH, immediate_change(7, 0)).await;
     assert_eq!((status, &response["code"]), (StatusCode::CONFLICT, &json!("conflict")));
-    assert!(response["message"].as_str().is_some_and(|message| message.contains("is at version 1, but")), "{response}");
+    assert_message_contains(&response, "is at version 1, but");
     assert_eq!(response["current_version"], 1, "the response includes the current version: {response}");
     assert_eq!(show(&fixture, RETRY_PERCENT_PATH).await["fleet"]["value"], 5);
 
@@ -194,12 +193,12 @@ async fn invalid_setting_values_are_rejected_when_proposed() {
     for (path, body, expected_text) in cases {
         let (status, response) = put(&fixture, path, body).await;
         assert_eq!(status, StatusCode::BAD_REQUEST, "{response}");
-        assert!(response["message"].as_str().is_some_and(|message| message.contains(expected_text)), "{response}");
+        assert_message_contains(&response, expected_text);
     }
 
     let (status, response) = put(&fixture, "/v1/settings/nonsense", json!({ "value": 1 })).await;
     assert_eq!(status, StatusCode::NOT_FOUND);
-    assert!(response["message"].as_str().is_some_and(|message| message.contains("router.second-tries")), "{response}");
+    assert_message_contains(&response, "router.second-tries");
 
     let (_, settings) = fixture.call_api(Method::GET, "/v1/settings", None).await;
     assert!(

@@ -3,7 +3,7 @@
 use super::{
     command::{BackupCommand, TargetJobCommand},
     controller::expiry::remove_expired_backups,
-    tests::{account, fixture_with_backup_target},
+    tests::fixture_with_backup_target,
 };
 use crate::{
     accounts::plan::restrictions,
@@ -11,7 +11,7 @@ use crate::{
         command::{Command, DisasterRecoveryCommand, RecoveryStep, recovery::ImportedAccount},
         read,
     },
-    machine::tests::key_id,
+    machine::tests::{account_id, key_id},
     recovery::apply::tests::imported_account,
     testing::ControlPlaneFixture,
 };
@@ -35,10 +35,10 @@ struct ExpiryFixture {
 impl ExpiryFixture {
     async fn new() -> Self {
         let (fleet, repository) = fixture_with_backup_target().await;
-        fs::create_dir_all(Path::new(&repository.target.location).join(format!("{}/{CHAIN}", account())))
+        fs::create_dir_all(Path::new(&repository.target.location).join(format!("{}/{CHAIN}", account_id(0))))
             .expect("writable");
 
-        fleet.propose(Command::ActivateAccount { account: account(), key: key_id(0) }).await;
+        fleet.propose(Command::ActivateAccount { account: account_id(0), key: key_id(0) }).await;
         Self { fleet, repository }
     }
 
@@ -49,20 +49,22 @@ impl ExpiryFixture {
     }
 
     async fn purge(&self) {
-        let tombstone = Tombstone { account: account(), resource: DeletedResource::Account, epoch: Epoch(1) };
-        self.fleet.propose(Command::BeginDeleteAccount { account: account() }).await;
+        let tombstone = Tombstone { account: account_id(0), resource: DeletedResource::Account, epoch: Epoch(1) };
+        self.fleet.propose(Command::BeginDeleteAccount { account: account_id(0) }).await;
         self.fleet.propose(DisasterRecoveryCommand::AddTombstones(vec![tombstone])).await;
-        self.fleet.propose(Command::RemoveAccountRecord { account: account() }).await;
+        self.fleet.propose(Command::RemoveAccountRecord { account: account_id(0) }).await;
     }
 
     async fn has_backups_after(&self, duration: Duration) -> bool {
         self.fleet.advance_clock(duration);
         remove_expired_backups(&self.fleet.cx).await.expect("a usable target");
-        self.repository.list_accounts().await.expect("listed").contains(&account())
+        self.repository.list_accounts().await.expect("listed").contains(&account_id(0))
     }
 
     fn is_expiring(&self) -> bool {
-        read::backups::expiring_backups(&self.fleet.cx.directory.local_view(), account()).expect("readable").is_some()
+        read::backups::expiring_backups(&self.fleet.cx.directory.local_view(), account_id(0))
+            .expect("readable")
+            .is_some()
     }
 }
 
@@ -82,11 +84,11 @@ async fn backups_of_purged_account_are_removed_after_keep_days_but_never_at_once
 #[tokio::test]
 async fn tombstone_without_record_of_the_purge_removes_no_backups() {
     let fixture = ExpiryFixture::purged().await;
-    let record = read::backups::expiring_backups(&fixture.fleet.cx.directory.local_view(), account());
+    let record = read::backups::expiring_backups(&fixture.fleet.cx.directory.local_view(), account_id(0));
     let purged_at = record.expect("readable").expect("purged").purged_at;
 
     // This leaves the directory as it is after a purge by an earlier release, or after a recovery from the cells.
-    fixture.fleet.propose(TargetJobCommand::EndBackupExpiry { account: account(), purged_at }).await;
+    fixture.fleet.propose(TargetJobCommand::EndBackupExpiry { account: account_id(0), purged_at }).await;
 
     assert!(fixture.has_backups_after(days(1_000)).await);
 }
@@ -106,9 +108,9 @@ async fn restore_ends_the_expiry() {
 async fn backups_are_kept_if_only_the_target_knows_of_a_restore() {
     let fixture = ExpiryFixture::purged().await;
     let view = fixture.fleet.cx.directory.local_view();
-    let mut restrictions = read::restrictions(&view, Some(account())).expect("readable");
+    let mut restrictions = read::restrictions(&view, Some(account_id(0))).expect("readable");
     restrictions.lift(Restriction::AccountDeletion);
-    fixture.repository.save_restrictions(account(), CHAIN, &restrictions).await.expect("saved");
+    fixture.repository.save_restrictions(account_id(0), CHAIN, &restrictions).await.expect("saved");
 
     assert!(fixture.has_backups_after(days(1_000)).await);
 }
@@ -117,7 +119,9 @@ async fn backups_are_kept_if_only_the_target_knows_of_a_restore() {
 async fn backups_with_writes_that_the_account_had_lost_are_kept() {
     let fixture = ExpiryFixture::purged().await;
     let newer_backup = vec![Restriction::NewerBackup(Timestamp(1))];
-    restrictions::impose(&fixture.fleet.cx.directory, account(), newer_backup, Timestamp(2)).await.expect("imposed");
+    restrictions::impose(&fixture.fleet.cx.directory, account_id(0), newer_backup, Timestamp(2))
+        .await
+        .expect("imposed");
 
     assert!(fixture.has_backups_after(days(1_000)).await);
 }

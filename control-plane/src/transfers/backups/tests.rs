@@ -3,7 +3,7 @@
 use super::{command::BackupCommand, controller::wait_until_backup_is_obsolete, plan::history::HistoryRecorder};
 use crate::{
     directory::command::{Command, DisasterRecoveryCommand, RecoveryStep},
-    machine::tests::new_account,
+    machine::tests::{account_id, new_account},
     testing::ControlPlaneFixture,
 };
 use bulkhead_api::BackupTarget;
@@ -16,10 +16,6 @@ use futures::FutureExt as _;
 use std::{fs, path::Path};
 
 const FLEET: FleetId = FleetId(1);
-
-pub(super) fn account() -> AccountId {
-    AccountId::new(AccountId::FIRST).expect("in range")
-}
 
 /// A fleet with one account in cell `c1`, and the backup target that the fleet owns.
 pub async fn fixture_with_backup_target() -> (ControlPlaneFixture, BackupRepository) {
@@ -50,7 +46,7 @@ async fn failure_to_record_purge_is_retried_without_delaying_other_accounts() {
     let mut recorder = HistoryRecorder::default();
 
     repository.record_events(AccountId::PROBE, &[HistoryEvent::ChainStarted]).await.expect("recorded");
-    let tombstones = [AccountId::PROBE, account()].map(|account| Tombstone {
+    let tombstones = [AccountId::PROBE, account_id(0)].map(|account| Tombstone {
         account,
         resource: DeletedResource::Account,
         epoch: Epoch(1),
@@ -58,24 +54,25 @@ async fn failure_to_record_purge_is_retried_without_delaying_other_accounts() {
     fixture.propose(DisasterRecoveryCommand::AddTombstones(tombstones.into())).await;
     assert!(recorder.queue_changed_accounts(&fixture.cx.directory).expect("readable"));
 
-    let account_dir = Path::new(&repository.target.location).join(account().to_string());
+    let account_dir = Path::new(&repository.target.location).join(account_id(0).to_string());
     fs::write(&account_dir, "not a directory").expect("writable");
     recorder.write_pending(&fixture.cx).await.expect_err("the first account fails");
     assert!(is_purged(AccountId::PROBE).await);
 
     fs::remove_file(&account_dir).expect("removable");
-    repository.record_events(account(), &[HistoryEvent::ChainStarted]).await.expect("recorded");
+    repository.record_events(account_id(0), &[HistoryEvent::ChainStarted]).await.expect("recorded");
     recorder.write_pending(&fixture.cx).await.expect("recorded");
-    assert!(is_purged(account()).await);
+    assert!(is_purged(account_id(0)).await);
 }
 
 #[tokio::test]
 async fn backup_is_abandoned_when_account_has_left_the_cell() {
     let (fixture, repository) = fixture_with_backup_target().await;
     let [current_cell, former_cell] = ["c1", "c2"].map(|name| name.parse::<CellId>().expect("a valid name"));
-    fixture.propose(BackupCommand::StartBackups { accounts: vec![account()] }).await;
+    fixture.propose(BackupCommand::StartBackups { accounts: vec![account_id(0)] }).await;
 
-    let poll_once =
-        |cell| wait_until_backup_is_obsolete(&fixture.cx, account(), cell, &repository.target.location).now_or_never();
+    let poll_once = |cell| {
+        wait_until_backup_is_obsolete(&fixture.cx, account_id(0), cell, &repository.target.location).now_or_never()
+    };
     assert_eq!((poll_once(&current_cell), poll_once(&former_cell)), (None, Some(Ok(()))));
 }

@@ -3,10 +3,11 @@
 use super::plan::{self, Destinations, ReplicationSource};
 use crate::{
     cell_client::tickets::TransferAccess,
+    machine::tests::{account_id, cell_id},
     testing::cell::{empty_account_status, ok_response},
 };
 use axum::{Router, routing::post};
-use bulkhead_model::{AccountId, CellId, Epoch};
+use bulkhead_model::Epoch;
 use bulkhead_service::{
     Env,
     client::Client,
@@ -30,14 +31,6 @@ use tokio::sync::mpsc;
 /// The destination buckets. The simulated replication queue has one object version for each of them.
 const BUCKETS: [&str; 6] = ["first", "in-other-cell", "refused", "retagged", "unknown", "unreachable"];
 
-fn account() -> AccountId {
-    AccountId::new(AccountId::FIRST).expect("in range")
-}
-
-fn cell(name: &str) -> CellId {
-    name.parse().expect("a valid name")
-}
-
 /// Responds like a cell. The content of each fake replica is the name of the cell for which it is encrypted.
 fn respond(
     access: &TransferAccess,
@@ -46,7 +39,7 @@ fn respond(
 ) -> Bytes {
     let peer = access.peer_cell.as_ref().expect("a peer").to_string();
     if call == Call::ListReplicationQueues {
-        ok_response(vec![ReplicationQueue { account: account(), bucket_id: 1, is_failed_queue: false }])
+        ok_response(vec![ReplicationQueue { account: account_id(0), bucket_id: 1, is_failed_queue: false }])
     } else if let Call::ReadQueue { after, .. } = call {
         let version = |bucket: &'static str| QueuedVersion {
             position: bucket.into(),
@@ -86,13 +79,14 @@ async fn replicas_are_encrypted_per_cell_and_only_rejection_fails_a_version() {
     let env = Env::for_tests(1);
     let (sender, mut outcome_receiver) = mpsc::channel(8);
     let bucket_cells = [("first", "c2"), ("in-other-cell", "c3"), ("retagged", "c3"), ("unreachable", "c4")];
-    let mut destinations =
-        Destinations::from(bucket_cells.map(|(bucket, cell_name)| (bucket.into(), Ok((account(), cell(cell_name))))));
+    let mut destinations = Destinations::from(
+        bucket_cells.map(|(bucket, cell_name)| (bucket.into(), Ok((account_id(0), cell_id(cell_name))))),
+    );
     destinations.insert("refused".into(), Err(TransferFailure::Permanent("not an allowed region".into())));
 
-    let unreachable_cells = [(cell("c4"), TransferFailure::Transient("no answer".into()))].into();
+    let unreachable_cells = [(cell_id("c4"), TransferFailure::Transient("no answer".into()))].into();
     let (accesses, task) = plan::build_job(
-        ReplicationSource { cell: &cell("c1"), account: account(), job_number: 1 },
+        ReplicationSource { cell: &cell_id("c1"), account: account_id(0), job_number: 1 },
         &destinations,
         &unreachable_cells,
     );

@@ -21,14 +21,12 @@ pub enum StandbyCommand {
         account: AccountId,
         regions: Vec<String>,
     },
-    /// Adds a standby. `observed_load` is the load measured in the standby's cell, and `stored_usage` is the number of
-    /// bytes and objects that the account stores. Safe to retry. Superseded by `AddStandbyWithoutFleetLimit`.
-    AddStandby {
+    /// Superseded by `AddStandby`.
+    #[serde(rename = "AddStandby")]
+    AddStandbyV11 {
         account: AccountId,
         cell: CellId,
-        #[serde(rename = "seen")]
         observed_load: ResourceAmounts,
-        #[serde(rename = "holds")]
         stored_usage: ResourceAmounts,
     },
     RemoveStandby {
@@ -41,12 +39,10 @@ pub enum StandbyCommand {
     RecordStandbyState {
         account: AccountId,
         cell: CellId,
-        #[serde(rename = "seen")]
         expected: (Epoch, StandbyPhase),
         to: StandbyPhase,
-        #[serde(rename = "in_sync")]
         sync_point: Option<SyncPoint>,
-        #[serde(rename = "trouble", with = "legacy::optional_reason")]
+        #[serde(with = "legacy::optional_reason")]
         last_error: Option<Reason>,
     },
     /// Makes the standby in cell `to` serve the account, without involving the account's current cell. Idempotent.
@@ -77,9 +73,7 @@ pub enum StandbyCommand {
         account: AccountId,
         from: CellId,
         epoch: Epoch,
-        #[serde(rename = "changes")]
         change_count: u64,
-        #[serde(rename = "why")]
         reason: Option<String>,
     },
     /// Like `FailOver`, but for the kept copy of a move. With `is_stale`, the copy may be any complete copy that no
@@ -89,15 +83,14 @@ pub enum StandbyCommand {
         to: CellId,
         is_stale: bool,
     },
-    /// Like `AddStandby`, but the node that proposes the command checks the fleet's limit on standbys, because counting
-    /// them while applying the command would delay later commands. Requires directory format 12.
+    /// Adds a standby. `observed_load` is the load measured in the standby's cell, and `stored_usage` is the number of
+    /// bytes and objects that the account stores. Safe to retry. The proposer checks the fleet's limit on standbys,
+    /// because counting them while applying the command would delay later commands.
     #[serde(rename = "AddCheckedStandby")]
-    AddStandbyWithoutFleetLimit {
+    AddStandby {
         account: AccountId,
         cell: CellId,
-        #[serde(rename = "seen")]
         observed_load: ResourceAmounts,
-        #[serde(rename = "holds")]
         stored_usage: ResourceAmounts,
     },
     /// Records the latest points at which standbys were verified to match their accounts. An entry is ignored unless
@@ -111,7 +104,6 @@ pub enum StandbyCommand {
     #[serde(rename = "NoteRescue")]
     RecordWriteRecovery {
         cell: CellId,
-        #[serde(rename = "rescue")]
         write_recovery: UnsentWritesState,
     },
     /// Reserves the name of a bucket that was lost in a failover for its owner, before the claim on the name is
@@ -127,7 +119,6 @@ pub enum StandbyCommand {
     AddStandbyOfWrittenOffAccount {
         account: AccountId,
         cell: CellId,
-        #[serde(rename = "began")]
         copy_epoch: Epoch,
     },
 }

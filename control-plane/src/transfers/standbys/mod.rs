@@ -5,5 +5,5 @@ pub mod apply;
 pub mod command;
 pub mod controller;
 pub(crate) mod plan;
-mod read;
+pub(crate) mod read;
 pub mod record;

@@ -15,7 +15,7 @@ pub use positions::{PossibleLoss, recorded_losses};
 
 use crate::{
     accounts::plan::{copy_failure::CopyFailure, restrictions},
-    cell_client::CellError,
+    cell_client::{CellError, transient_failure},
     context::Context,
     directory::{
         DirectoryError, read,
@@ -366,8 +366,4 @@ fn is_source_lost_with_unsent_writes(
     Ok(is_out_of_service
         || read::moves::account_copy(view, copy.account, &source)?
             .is_some_and(|record| record.standby_phase() == Some(StandbyPhase::Deposed)))
-}
-
-fn transient_failure(error: impl ToString) -> TransferFailure {
-    TransferFailure::Transient(error.to_string())
 }

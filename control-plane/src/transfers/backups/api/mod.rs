@@ -4,7 +4,7 @@ pub mod damage;
 
 use super::{
     command::BackupCommand,
-    plan::{self, expiry, history, open_repository, propose, start_backups, target, target_check},
+    plan::{self, expiry, history, open_repository, start_backups, target, target_check},
     rules,
 };
 use crate::{
@@ -109,7 +109,7 @@ async fn set_target(State(cx): State<Context>, JsonBody(target): JsonBody<Backup
     }
 
     let mut repository = create_repository(&cx, target).await?;
-    propose(&cx, BackupCommand::SetBackupTarget(repository.target.clone())).await?;
+    cx.propose(BackupCommand::SetBackupTarget(repository.target.clone())).await?;
     let read_only_reason = match target::claim_ownership(&cx, &mut repository).await {
         Ok(()) => None,
         Err(BackupError::NotOwner(reason)) => Some(reason),
@@ -184,7 +184,7 @@ async fn start(State(cx): State<Context>, JsonBody(scope): JsonBody<BackupScope>
     target::claim_ownership(&cx, &mut open_repository(&cx).await?).await?;
     let accounts = accounts_in_scope(&cx, &scope).await?;
     if !matches!(scope, BackupScope::Account(_)) {
-        propose(&cx, BackupCommand::SetBackupScope { scope, is_enabled: true }).await?;
+        cx.propose(BackupCommand::SetBackupScope { scope, is_enabled: true }).await?;
     }
 
     start_backups(&cx, &accounts).await?;
@@ -219,10 +219,10 @@ async fn stop(State(cx): State<Context>, JsonBody(scope): JsonBody<BackupScope>)
     }
 
     for scope in enabled_scopes.into_iter().filter(|existing| *existing == scope || scope == BackupScope::All) {
-        propose(&cx, BackupCommand::SetBackupScope { scope, is_enabled: false }).await?;
+        cx.propose(BackupCommand::SetBackupScope { scope, is_enabled: false }).await?;
     }
     for batch in accounts.chunks(BACKUP_ACCOUNTS_PER_COMMAND) {
-        propose(&cx, BackupCommand::StopBackups { accounts: batch.to_vec() }).await?;
+        cx.propose(BackupCommand::StopBackups { accounts: batch.to_vec() }).await?;
     }
     overview(State(cx)).await
 }
@@ -323,6 +323,6 @@ async fn cancel_restore(State(cx): State<Context>, PathId(id): PathId<AccountId>
         record.ok_or_else(|| HttpError::conflict(format!("no restore of account {id} is running")))?.restore;
     let outcome =
         RestoreOutcome { failure_reason: Some(format!("{} cancelled it", caller::current_name())), ..outcome };
-    propose(&cx, BackupCommand::RecordRestoreProgress { account: id, started_at, outcome, is_final: false }).await?;
+    cx.propose(BackupCommand::RecordRestoreProgress { account: id, started_at, outcome, is_final: false }).await?;
     latest_restore(State(cx), PathId(id)).await
 }

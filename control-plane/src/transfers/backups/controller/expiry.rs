@@ -9,7 +9,7 @@ use crate::{
     limits::backups::EXPIRY_CHECK_INTERVAL,
     transfers::backups::{
         command::TargetJobCommand,
-        plan::{expiry, propose, target},
+        plan::{expiry, target},
     },
 };
 use bulkhead_api::BackupTarget;
@@ -106,7 +106,7 @@ async fn remove_if_expired(
         None => tracing::info!(%account, "any backups of the purged account are kept until an operator removes them"),
     }
 
-    Ok(propose(cx, TargetJobCommand::EndBackupExpiry { account, purged_at: record.purged_at }).await?)
+    Ok(cx.propose(TargetJobCommand::EndBackupExpiry { account, purged_at: record.purged_at }).await?)
 }
 
 /// Returns whether the directory still allows the removal.

@@ -28,7 +28,7 @@ use crate::{
     transfers::{
         backups::{
             command::BackupCommand,
-            plan::{drill_cell, history, propose, target},
+            plan::{drill_cell, history, target},
         },
         moves::plan::move_throttle,
         standbys::{
@@ -74,13 +74,12 @@ pub(super) async fn run(cx: &Context, account: AccountId) -> Result<(), BackupEr
     };
     let started_at = record.restore.started_at;
     let mut outcome = RestoreOutcome { last_error: None, ..record.restore.outcome.clone() };
-    let record_outcome = |outcome, is_final| {
-        propose(cx, BackupCommand::RecordRestoreProgress { account, started_at, outcome, is_final })
-    };
+    let record_outcome =
+        |outcome, is_final| cx.propose(BackupCommand::RecordRestoreProgress { account, started_at, outcome, is_final });
     match attempt_restore(cx, &record, &mut outcome).await {
         Ok(()) => {
             tracing::info!(%account, what = ?record.restore.kind, failed = outcome.failure_reason, left_out = outcome.skipped_count, "restore finished");
-            propose(cx, BackupCommand::PreserveLastDrill { account }).await?;
+            cx.propose(BackupCommand::PreserveLastDrill { account }).await?;
             Ok(record_outcome(outcome, true).await?)
         }
         Err(BackupError::Unavailable(reason)) => {
@@ -437,7 +436,9 @@ impl RestoreAttempt<'_> {
     async fn record_progress(&self, outcome: RestoreOutcome) -> Result<(), BackupError> {
         let account = self.restore.account_id;
         let started_at = self.restore.started_at;
-        Ok(propose(self.cx, BackupCommand::RecordRestoreProgress { account, started_at, outcome, is_final: false })
+        Ok(self
+            .cx
+            .propose(BackupCommand::RecordRestoreProgress { account, started_at, outcome, is_final: false })
             .await?)
     }
 }

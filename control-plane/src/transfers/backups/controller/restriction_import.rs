@@ -207,7 +207,7 @@ async fn reserve_bucket_names(
     }
 
     for batch in names.chunks(RECOVERY_ENTRIES_PER_COMMAND) {
-        backups::plan::propose(cx, BackupCommand::ReserveBucketNames { account, names: batch.to_vec() }).await?;
+        cx.propose(BackupCommand::ReserveBucketNames { account, names: batch.to_vec() }).await?;
     }
     Ok(())
 }

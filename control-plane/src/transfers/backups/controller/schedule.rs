@@ -10,12 +10,7 @@ use crate::{
     },
     limits::backups::{DRILL_CANDIDATES, DRILL_RETRY_PAUSE},
     transfers::{
-        backups::{
-            self,
-            command::BackupCommand,
-            plan::{self, propose},
-            record::BackupRecord,
-        },
+        backups::{self, command::BackupCommand, plan, record::BackupRecord},
         moves::rules::transfer_rejection_reason,
     },
 };
@@ -151,10 +146,9 @@ impl BackupMaintenance {
         };
 
         if let Err(failure) = plan::start_restore(cx, account, request).await {
-            propose(
-                cx,
-                BackupCommand::RecordDrillStartFailure { reason: format!("account {account}: {}", failure.message()) },
-            )
+            cx.propose(BackupCommand::RecordDrillStartFailure {
+                reason: format!("account {account}: {}", failure.message()),
+            })
             .await?;
         }
         Ok(())

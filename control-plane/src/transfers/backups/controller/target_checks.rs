@@ -18,12 +18,7 @@ use crate::{
             TARGET_CHECK_SAMPLE, TARGET_CHECK_TIMEOUT,
         },
     },
-    transfers::backups::{
-        self,
-        command::BackupCommand,
-        plan::{propose, target_check},
-        record::BackupRecord,
-    },
+    transfers::backups::{self, command::BackupCommand, plan::target_check, record::BackupRecord},
 };
 use bulkhead_api::BackupTarget;
 use bulkhead_model::{AccountId, NodeId, Timestamp};
@@ -113,7 +108,7 @@ impl TargetCheckJob {
         if let Some(local_target) = target_check::target_with_local_files(cx, &target) {
             let cx = cx.clone();
             let command = BackupCommand::SetBackupTarget(local_target);
-            self.tasks.start(Work::UseLocalFiles, |_| async move { propose(&cx, command).await });
+            self.tasks.start(Work::UseLocalFiles, |_| async move { cx.propose(command).await });
         }
 
         let running_nodes = target_check::running_nodes(cx);
@@ -129,7 +124,7 @@ impl TargetCheckJob {
             if !is_running {
                 let cx = cx.clone();
                 let command = BackupCommand::DeleteTargetCheck(checker.clone());
-                self.tasks.start(Work::Delete(checker), |_| async move { propose(&cx, command).await });
+                self.tasks.start(Work::Delete(checker), |_| async move { cx.propose(command).await });
             }
         }
 
@@ -243,7 +238,7 @@ impl PeriodicChecker {
         }
 
         let target_changed_at = self.target_changed_at;
-        propose(&self.cx, BackupCommand::RecordTargetCheck { target_changed_at, check: check.clone() }).await
+        self.cx.propose(BackupCommand::RecordTargetCheck { target_changed_at, check: check.clone() }).await
     }
 }
 

@@ -14,7 +14,7 @@ use crate::{
     context::Context,
     directory::{
         DirectoryError,
-        command::{Proposal, Rejection},
+        command::Rejection,
         read,
         record::{Account, backups::RestoreRecord},
         rules::{
@@ -142,7 +142,7 @@ pub async fn start_restore(cx: &Context, id: AccountId, request: BackupRestoreRe
         (_, destination) => BackupCommand::BeginRestore { restore, destination },
     };
 
-    Ok(propose(cx, command).await?)
+    Ok(cx.propose(command).await?)
 }
 
 /// Fails if the backup is of a root account, and this standalone server has created its own. That account has the same
@@ -383,13 +383,9 @@ pub async fn open_repository(cx: &Context) -> Result<BackupRepository, HttpError
 /// Enables scheduled backups of each account, and makes the first one due now.
 pub async fn start_backups(cx: &Context, accounts: &[AccountId]) -> Result<(), DirectoryError> {
     for batch in accounts.chunks(BACKUP_ACCOUNTS_PER_COMMAND) {
-        propose(cx, BackupCommand::StartBackups { accounts: batch.to_vec() }).await?;
+        cx.propose(BackupCommand::StartBackups { accounts: batch.to_vec() }).await?;
     }
     Ok(())
-}
-
-pub async fn propose(cx: &Context, command: impl Into<Proposal>) -> Result<(), DirectoryError> {
-    cx.directory.propose(command).await.map(drop)
 }
 
 #[cfg(test)]

@@ -1,7 +1,6 @@
 //! Coordinates the backup target with the directory: claims ownership of the target, marks damaged chains, and imports
 //! the restrictions (revocations of access) that are stored with the backups.
 
-use super::propose;
 use crate::{
     accounts::plan::restrictions,
     cell_client::CellError,
@@ -86,7 +85,7 @@ pub async fn record_job_error(cx: &Context, job: TargetJob, error: Option<&Backu
     if error == recorded_error || !upgrade::TARGET_JOB_ERRORS.is_open_at(cx.directory.raft_replica().format_version()) {
         return Ok(());
     }
-    propose(cx, TargetJobCommand::RecordTargetJobError { job, error }).await
+    cx.propose(TargetJobCommand::RecordTargetJobError { job, error }).await
 }
 
 /// Marks a chain as damaged, and schedules a full backup. Does nothing if the target belongs to another fleet.
@@ -117,7 +116,7 @@ pub async fn schedule_replacement_backup(cx: &Context, account: AccountId) -> Re
     drop(view);
 
     if is_backed_up {
-        propose(cx, BackupCommand::MarkBackupUnusable { account }).await?;
+        cx.propose(BackupCommand::MarkBackupUnusable { account }).await?;
     }
 
     Ok(())

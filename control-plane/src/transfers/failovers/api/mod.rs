@@ -18,7 +18,7 @@ use crate::{
     transfers::{
         moves,
         standbys::{
-            api::{copies, is_current_cell_down, propose, require_account},
+            api::{copies, is_current_cell_down, require_account},
             command::StandbyCommand,
         },
     },
@@ -109,7 +109,7 @@ async fn fail_over(
         if request.force || is_current_cell_down(&cx, &current_cell, id).await? {
             warnings.extend(other_copies::compare_with_chosen_copy(&cx, id, &to).await?.warnings());
             warnings.extend(backups::check_against_last_backup(&cx, id, &current_cell, &to, request.force).await?);
-            propose(&cx, StandbyCommand::FailOver { account: id, to }).await?;
+            cx.propose_and_wake(StandbyCommand::FailOver { account: id, to }).await?;
         } else if switchover_target.is_none() {
             moves::plan::start_move(&cx, id, Some(to)).await?;
         }

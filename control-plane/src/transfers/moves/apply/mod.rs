@@ -14,7 +14,7 @@ use crate::{
     directory::{
         change_set::{ApplyResult, ChangeSet},
         command::{CommandResult, Rejection},
-        read,
+        keys, read,
         record::{
             Account, Cell,
             moves::{CopyRecord, CopyState, Drain, MovePurpose, MoveRecord, StandbyPhase},
@@ -24,11 +24,7 @@ use crate::{
     limits::CONCURRENT_MOVES_MAX,
 };
 use bulkhead_api::{CellState, ClosedBy};
-use bulkhead_model::{
-    AccountId, CellId, Epoch,
-    api::control_plane::ResourceAmounts,
-    routing::{AccountRoute, RoutingChange},
-};
+use bulkhead_model::{AccountId, CellId, Epoch, api::control_plane::ResourceAmounts};
 use bulkhead_raft_store::StoreError;
 use bulkhead_transfer::{Move, MoveEvent, MoveStep};
 use std::time::Duration;
@@ -49,7 +45,7 @@ pub fn run(changes: &mut ChangeSet<'_>, command: MoveCommand) -> ApplyResult {
             }
         }
         MoveCommand::DeleteMoveRecords { accounts } => {
-            accounts.into_iter().for_each(|account| changes.delete_finished_move(account))
+            accounts.into_iter().for_each(|account| changes.delete(keys::META, keys::finished_move(account)))
         }
         MoveCommand::RecordCopyState { account, cell, copy_epoch, state, last_error } => {
             if let Some(copy) =
@@ -70,7 +66,7 @@ pub fn run(changes: &mut ChangeSet<'_>, command: MoveCommand) -> ApplyResult {
                 })?;
             }
         }
-        MoveCommand::EndDrain { cell } => end_drain(changes, &cell)?,
+        MoveCommand::EndDrain { .. } => unreachable!("`machine::legacy` applies superseded commands"),
     }
 
     Ok(CommandResult::Ok)
@@ -263,10 +259,7 @@ pub fn apply_move_state(
         && epoch > account.epoch
     {
         if crate::directory::rules::account::is_routed(account.state) {
-            changes.publish_routing_change(&RoutingChange::Account {
-                account: id,
-                route: AccountRoute { cell: cell.clone(), epoch },
-            });
+            changes.publish_account_route(id, cell.clone(), epoch);
         }
         changes.put_account(id, &Account { cell: cell.clone(), epoch, ..account })?;
     }
@@ -428,7 +421,7 @@ pub fn end_drain_unless_restoring(changes: &mut ChangeSet<'_>, id: &CellId) -> A
     Ok(CommandResult::Ok)
 }
 
-fn end_drain(changes: &mut ChangeSet<'_>, id: &CellId) -> Result<(), StoreError> {
+pub fn end_drain(changes: &mut ChangeSet<'_>, id: &CellId) -> Result<(), StoreError> {
     if read::moves::drain(changes.view, id)?.is_none() {
         return Ok(());
     }

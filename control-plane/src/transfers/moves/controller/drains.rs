@@ -14,11 +14,7 @@ use crate::{
         DRAIN_BATCH_ACCOUNTS, DRAIN_BATCH_PAUSE, DRAIN_RETRY_PAUSE, DRAIN_SCAN_PAUSE, FINISHED_MOVE_RETENTION,
         MOVES_DELETED_PER_COMMAND, MOVES_MAINTENANCE_INTERVAL,
     },
-    transfers::moves::{
-        command::MoveCommand,
-        plan::{self, propose},
-        rules,
-    },
+    transfers::moves::{command::MoveCommand, plan, rules},
 };
 use bulkhead_model::{AccountId, CellId};
 use bulkhead_transfer::MoveStep;
@@ -110,7 +106,7 @@ async fn start_move(cx: &Context, cell: &CellId, account: AccountId) -> Result<(
     match plan::start_move(cx, account, target).await {
         Ok(()) => Ok(()),
         Err(failure) => {
-            propose(cx, MoveCommand::RecordMoveRejection { account, reason: failure.message().to_owned() }).await
+            cx.propose(MoveCommand::RecordMoveRejection { account, reason: failure.message().to_owned() }).await
         }
     }
 }
@@ -132,7 +128,7 @@ pub(super) async fn run_maintenance(cx: &Context) -> Result<(), CellError> {
         finished_moves.iter().filter(|(_, record)| record.step_entered_at < cutoff).map(|(account, _)| *account);
     let accounts: Vec<_> = accounts_with_expired_records.take(MOVES_DELETED_PER_COMMAND).collect();
     if !accounts.is_empty() {
-        propose(cx, MoveCommand::DeleteMoveRecords { accounts }).await?;
+        cx.propose(MoveCommand::DeleteMoveRecords { accounts }).await?;
     }
     if !cx.moves_config.automatic || !running_moves.is_empty() {
         return Ok(());

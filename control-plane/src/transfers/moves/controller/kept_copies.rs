@@ -13,10 +13,7 @@ use crate::{
     },
     dispatch::Job,
     limits::COPY_EXPIRY_CHECK_INTERVAL,
-    transfers::moves::{
-        command::MoveCommand,
-        plan::{propose, residency},
-    },
+    transfers::moves::{command::MoveCommand, plan::residency},
 };
 use bulkhead_model::{AccountId, CellId, Epoch};
 use bulkhead_transfer::{
@@ -128,7 +125,7 @@ pub(super) async fn maintain_copy(
     while let Some(observed) = observe_copy(cx, account, cell)? {
         let copy_epoch = observed.record.start_epoch;
         let record_state = |state, last_error| {
-            propose(cx, MoveCommand::RecordCopyState { account, cell: cell.clone(), copy_epoch, state, last_error })
+            cx.propose(MoveCommand::RecordCopyState { account, cell: cell.clone(), copy_epoch, state, last_error })
         };
         match maintainer.step(&observed).await? {
             Ok(()) if failure_streak.record_success() && observed.record.last_error.is_some() => {
@@ -286,7 +283,8 @@ impl CopyMaintainer<'_> {
         // failover that started in the meantime may already have taken the copy over.
         let state = CopyState::Unwanted;
         let last_error = observed.record.last_error.clone();
-        propose(self.cx, MoveCommand::RecordCopyState { account, cell: cell.clone(), copy_epoch, state, last_error })
+        self.cx
+            .propose(MoveCommand::RecordCopyState { account, cell: cell.clone(), copy_epoch, state, last_error })
             .await?;
 
         let record = read::moves::account_copy(&self.cx.directory.linearizable_view().await?, account, &cell)
@@ -314,7 +312,7 @@ impl CopyMaintainer<'_> {
         }
 
         tracing::info!(%account, %cell, "a copy of an account was deleted");
-        propose(self.cx, MoveCommand::DeleteCopyRecord { account, cell, copy_epoch }).await?;
+        self.cx.propose(MoveCommand::DeleteCopyRecord { account, cell, copy_epoch }).await?;
         Ok(Ok(()))
     }
 }
@@ -331,10 +329,13 @@ async fn check_for_lost_changes(
 
     if result.is_ok() && observed.record.needs_operator_decision() {
         let cell = copy_client.cell.clone();
-        propose(
-            cx,
-            MoveCommand::RecordCopyState { account: copy_client.account, cell, copy_epoch, state, last_error: None },
-        )
+        cx.propose(MoveCommand::RecordCopyState {
+            account: copy_client.account,
+            cell,
+            copy_epoch,
+            state,
+            last_error: None,
+        })
         .await?;
     } else if result.is_ok() {
         wait_for_change(cx, copy_client.account, &copy_client.cell, observed).await?;

@@ -12,7 +12,7 @@ mod tests;
 
 use super::{
     command::MoveCommand,
-    plan::{log_move_result, move_throttle, propose, record_move_event},
+    plan::{log_move_result, move_throttle, record_move_event},
 };
 use crate::{
     cell_client::CellError,
@@ -171,7 +171,7 @@ async fn run_move(
             if let Some(stall_reason) = &stall_reason {
                 tracing::warn!(%account, %from, %to, trouble = stall_reason, "a move is stalled");
             }
-            propose(cx, MoveCommand::RecordMoveProgress { account, last_error: stall_reason, expected_pause_ms })
+            cx.propose(MoveCommand::RecordMoveProgress { account, last_error: stall_reason, expected_pause_ms })
                 .await?;
         }
     }

@@ -353,26 +353,18 @@ pub async fn record_move_event(
     expected_epoch: Epoch,
     event: MoveEvent,
 ) -> Result<Option<MoveRecord>, DirectoryError> {
-    propose(
-        cx,
-        MoveCommand::AdvanceMove {
-            account,
-            expected_epoch,
-            event,
-            copy_retention_seconds: cx.moves_config.kept_copy_retention().as_secs(),
-        },
-    )
+    cx.propose(MoveCommand::AdvanceMove {
+        account,
+        expected_epoch,
+        event,
+        copy_retention_seconds: cx.moves_config.kept_copy_retention().as_secs(),
+    })
     .await?;
     Ok(super::read::latest_move(&cx.directory.linearizable_view().await?, account)?)
 }
 
 pub fn move_throttle(cx: &Context) -> Throttle {
     Throttle::new(cx.env.clock.clone(), cx.moves_config.bytes_per_second, &bulkhead_transfer::InFlightWindow::default())
-}
-
-/// Proposes a command on behalf of the control plane itself.
-pub async fn propose(cx: &Context, command: MoveCommand) -> Result<(), DirectoryError> {
-    cx.directory.propose(command).await.map(drop)
 }
 
 /// Logs the result of a move that has ended, and counts it in a metric.

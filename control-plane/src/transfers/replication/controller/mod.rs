@@ -9,7 +9,7 @@ mod stalls;
 
 use super::plan::{self, Destinations, ReplicationSource};
 use crate::{
-    cell_client::CellError,
+    cell_client::{CellError, transient_failure},
     context::{Context, task_pool::TaskPool},
     directory::{DirectoryError, change_tracking::ChangeTracker, keys, read, rules::cell},
     dispatch::JobUpdate,
@@ -170,7 +170,7 @@ async fn run_account_job(
                 changed = wait_for_destination_change(cx, account, &destinations, &resend_requests, &mut buckets_changed).boxed() => {
                     changed.map(|()| BTreeSet::new()).map_err(transient_failure)
                 }
-                Err(error) = requeue_lost_replicas(cx, source, resend_requests.clone()).boxed() => Err(TransferFailure::Transient(error.to_string())),
+                Err(error) = requeue_lost_replicas(cx, source, resend_requests.clone()).boxed() => Err(transient_failure(error)),
                 unrouted_buckets = run_job_with_retries(cx, source, &destinations, &health).boxed() => Ok(unrouted_buckets),
             }
         };
@@ -219,10 +219,6 @@ async fn run_job_with_retries(
         }
         cx.env.clock.sleep_coarse(QUEUE_POLL_INTERVAL).await;
     }
-}
-
-fn transient_failure(error: DirectoryError) -> TransferFailure {
-    TransferFailure::Transient(error.to_string())
 }
 
 /// Waits until the directory no longer agrees with `destinations` or `resend_requests`, or the account's allowed

@@ -135,8 +135,7 @@ pub(crate) async fn fail_over(
     // comparing copies), and retains the changes that a failback needs.
     let add_consumer_call = Call::AddPermanentFeedConsumer { feed_consumer: call::feed_consumer_name(current_cell) };
     cell_client.call::<()>(&add_consumer_call).await.map_err(|error| failover_rejection(account, error))?;
-    cx.directory.propose(StandbyCommand::FailOverToCopy { account, to, is_stale }).await?;
-    cx.controller_wakeup.notify_waiters();
+    cx.propose_and_wake(StandbyCommand::FailOverToCopy { account, to, is_stale }).await?;
     Ok(())
 }
 

@@ -57,12 +57,6 @@ pub fn routes(routes: Routes) -> Routes {
         .add(endpoints::ABANDON_UNSENT, unsent::abandon)
 }
 
-pub(crate) async fn propose(cx: &Context, command: StandbyCommand) -> Result<(), HttpError> {
-    cx.directory.propose(command).await?;
-    cx.controller_wakeup.notify_waiters();
-    Ok(())
-}
-
 pub(crate) fn require_account(view: &dyn StateReader, id: AccountId) -> Result<Account, HttpError> {
     Ok(read::account(view, id)?.ok_or(Rejection::NoSuchAccount(id))?)
 }
@@ -146,7 +140,7 @@ async fn set_regions(
         restrictions::impose(&cx.directory, account, forbidden_regions, cx.env.clock.wall_time()).await?;
     }
 
-    propose(&cx, StandbyCommand::SetRegions { account, regions: request.regions.clone() }).await?;
+    cx.propose_and_wake(StandbyCommand::SetRegions { account, regions: request.regions.clone() }).await?;
     // A failure to send the regions to the cell is not an error, because the directory enforces them and the cell only
     // keeps a copy of the list.
     if let Err(error) = deliver_account_state(&cx.directory, &cx.cell_admin, account, None).await {
@@ -217,13 +211,13 @@ async fn add(
             return Err(rejection(format!("the fleet has reached the limit of {STANDBYS_MAX} standbys")));
         }
 
-        let command = StandbyCommand::AddStandbyWithoutFleetLimit {
+        let command = StandbyCommand::AddStandby {
             account: id,
             cell: plan.target_cell,
             observed_load: plan.observed_load,
             stored_usage: moves::plan::stored_usage(&plan.source_status),
         };
-        propose(&cx, command).await?;
+        cx.propose_and_wake(command).await?;
     }
 
     standbys_of(&cx, id).await
@@ -236,7 +230,7 @@ async fn remove(
     let account = extract::parse_id(&account)?;
     let cell = extract::parse_id(&cell)?;
     lost_changes::mark_safe_to_discard_if_reported(&cx, account, &cell).await?;
-    propose(&cx, StandbyCommand::RemoveStandby { account, cell }).await?;
+    cx.propose_and_wake(StandbyCommand::RemoveStandby { account, cell }).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 

@@ -1,7 +1,7 @@
 //! Adds a standby of an account whose cell was written off (declared permanently lost) but is running again. A failover
 //! to that standby recovers the whole account.
 
-use super::{copies::failover_rejection, propose, region_of};
+use super::{copies::failover_rejection, region_of};
 use crate::{
     accounts::plan::restrictions,
     context::Context,
@@ -82,5 +82,5 @@ pub(super) async fn add_standby(cx: &Context, account: AccountId, to: Option<Cel
     // previously held the account.
     let copy_epoch = epoch.max(Epoch(last_epoch.0 + 1));
 
-    propose(cx, StandbyCommand::AddStandbyOfWrittenOffAccount { account, cell, copy_epoch }).await
+    Ok(cx.propose_and_wake(StandbyCommand::AddStandbyOfWrittenOffAccount { account, cell, copy_epoch }).await?)
 }

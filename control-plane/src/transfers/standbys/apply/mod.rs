@@ -19,7 +19,7 @@ use crate::{
         },
         rules::cell,
     },
-    limits::standbys::{EPOCHS_SKIPPED_ON_HOLD, STANDBYS_MAX_V11, STANDBYS_PER_ACCOUNT_MAX},
+    limits::standbys::{EPOCHS_SKIPPED_ON_HOLD, STANDBYS_PER_ACCOUNT_MAX},
     transfers::moves,
 };
 use bulkhead_model::{AccountId, CellId, Epoch, api::control_plane::ResourceAmounts};
@@ -31,12 +31,9 @@ pub fn run(changes: &mut ChangeSet<'_>, command: StandbyCommand) -> ApplyResult 
     match command {
         StandbyCommand::SetRegions { account, regions } => return set_regions(changes, account, regions),
         StandbyCommand::AddStandby { account, cell, observed_load, stored_usage } => {
-            let is_fleet_limit_reached = super::read::count_standbys(changes.view)? >= STANDBYS_MAX_V11;
-            return add_standby(changes, account, cell, (observed_load, stored_usage), is_fleet_limit_reached);
+            return add_standby(changes, account, cell, (observed_load, stored_usage), None);
         }
-        StandbyCommand::AddStandbyWithoutFleetLimit { account, cell, observed_load, stored_usage } => {
-            return add_standby(changes, account, cell, (observed_load, stored_usage), false);
-        }
+        StandbyCommand::AddStandbyV11 { .. } => unreachable!("`machine::legacy` applies superseded commands"),
         StandbyCommand::RecordSyncPoints { standbys } => {
             for ((account, cell), (copy_epoch, sync_point)) in standbys {
                 if let Some(copy) = read::moves::account_copy(changes.view, account, &cell)?
@@ -137,12 +134,12 @@ fn reject(account: AccountId, reason: impl Into<String>) -> ApplyResult {
     Err(Rejection::StandbyConflict { account, reason: reason.into() }.into())
 }
 
-fn add_standby(
+pub fn add_standby(
     changes: &mut ChangeSet<'_>,
     id: AccountId,
     to: CellId,
     (observed_load, stored_usage): (ResourceAmounts, ResourceAmounts),
-    is_fleet_limit_reached: bool,
+    fleet_limit_reason: Option<String>,
 ) -> ApplyResult {
     let account = changes.require_account(id)?;
     let mut target = changes.require_cell(&to)?;
@@ -161,9 +158,7 @@ fn add_standby(
         None if copy.as_ref().is_some_and(|copy| copy.state == CopyState::Unwanted) => {
             Some(format!("the previous copy in cell {to} is still being deleted"))
         }
-        None if is_fleet_limit_reached => {
-            Some(format!("the fleet has reached the limit of {STANDBYS_MAX_V11} standbys"))
-        }
+        None if fleet_limit_reason.is_some() => fleet_limit_reason,
         None if standby_count >= STANDBYS_PER_ACCOUNT_MAX => Some(format!(
             "an account can have at most {STANDBYS_PER_ACCOUNT_MAX} standbys; remove one with `bulkhead account \
              standby remove {id}`"

@@ -6,7 +6,6 @@ use crate::{
         format, keys, read,
         record::moves::{CopyRecord, CopyState, StandbyPhase},
     },
-    limits::standbys::STANDBYS_MAX_V11,
     machine::tests::{DirectoryFixture, account_id, cell_id},
     transfers::{
         moves::apply::tests::{FINISH_EVENT, apply_move_events, cell_and_epoch, copy_state_in, fixture, start_move},
@@ -200,9 +199,9 @@ fn only_legacy_command_enforces_fleet_standby_limit() {
         key: keys::account_copy(account_id(n), &cell_id("c3")),
         value: value.clone(),
     };
-    fixture.store.write((10..).take(STANDBYS_MAX_V11).map(put).collect::<Vec<_>>());
+    fixture.store.write((10..).take(4_096).map(put).collect::<Vec<_>>());
 
-    let legacy_result = fixture.apply(StandbyCommand::AddStandby {
+    let legacy_result = fixture.apply(StandbyCommand::AddStandbyV11 {
         account: account_id(1),
         cell: cell_id("c2"),
         observed_load: zero,
@@ -210,12 +209,6 @@ fn only_legacy_command_enforces_fleet_standby_limit() {
     });
 
     assert!(legacy_result.is_err_and(|rejection| rejection.to_string().contains("limit of 4096 standbys")));
-    fixture.apply_ok(StandbyCommand::AddStandbyWithoutFleetLimit {
-        account: account_id(1),
-        cell: cell_id("c2"),
-        observed_load: zero,
-        stored_usage: zero,
-    });
-
+    fixture.apply_ok(add_standby_command(account_id(1), "c2"));
     assert_eq!(standby_phase(&fixture, "c2"), Some(StandbyPhase::Clearing));
 }

@@ -9,6 +9,7 @@
 use super::propose;
 use crate::{
     accounts::plan::{copy_failure::CopyFailure, lost_changes, restrictions},
+    cell_client::transient_failure,
     context::Context,
     directory::{
         DirectoryError, read,
@@ -41,10 +42,6 @@ use bulkhead_transfer::{
 use bytes::Bytes;
 
 const ON_HOLD_REASON: &str = "waiting until the recovery of the directory has reached every cell";
-
-fn transient_failure(error: impl ToString) -> TransferFailure {
-    TransferFailure::Transient(error.to_string())
-}
 
 /// Fences the cell that has lost an account in a failover, saves its unsent writes, and turns its data into a standby
 /// copy. Returns the standby's next phase.

@@ -6,7 +6,7 @@
 use super::propose;
 use crate::{
     accounts::plan::account_sync,
-    cell_client::CellError,
+    cell_client::{CellError, transient_failure},
     context::Context,
     directory::{
         DirectoryError, read,
@@ -31,10 +31,6 @@ use bulkhead_transfer::{
     call::{AccountStatus, Call, PresenceCommandParams, TransferFailure},
     import_session::ImportSession,
 };
-
-fn transient_failure(error: impl ToString) -> TransferFailure {
-    TransferFailure::Transient(error.to_string())
-}
 
 /// Activates the standby, retrying until it succeeds.
 pub async fn finish(cx: &Context, account: AccountId) -> Result<(), CellError> {
@@ -62,11 +58,7 @@ pub async fn finish(cx: &Context, account: AccountId) -> Result<(), CellError> {
             }
             Err(failure) if record.last_error.is_none() && cx.env.clock.now() >= started_at + STALL_REPORT_AFTER => {
                 let last_error = Some(failure.to_string());
-                moves::plan::propose(
-                    cx,
-                    MoveCommand::RecordMoveProgress { account, last_error, expected_pause_ms: None },
-                )
-                .await?;
+                cx.propose(MoveCommand::RecordMoveProgress { account, last_error, expected_pause_ms: None }).await?;
             }
             Err(_) => tokio::time::sleep(MOVE_RETRY_PAUSE).await,
         }

@@ -409,8 +409,7 @@ impl StandbyMaintainer<'_> {
         let cell = self.cell.clone();
         let copy_epoch = observed.record.start_epoch;
         let state = CopyState::Unwanted;
-        moves::plan::propose(self.cx, MoveCommand::RecordCopyState { account, cell, copy_epoch, state, last_error })
-            .await
+        self.cx.propose(MoveCommand::RecordCopyState { account, cell, copy_epoch, state, last_error }).await
     }
 
     async fn remove_standby(
@@ -429,11 +428,7 @@ impl StandbyMaintainer<'_> {
         }
 
         match self.delete_copy_if_safe(observed, serving_client.as_ref(), copy_client.as_ref()).await? {
-            Ok(true) => Ok(Ok(moves::plan::propose(
-                self.cx,
-                MoveCommand::DeleteCopyRecord { account, cell, copy_epoch },
-            )
-            .await?)),
+            Ok(true) => Ok(Ok(self.cx.propose(MoveCommand::DeleteCopyRecord { account, cell, copy_epoch }).await?)),
             other_result => Ok(other_result.map(drop)),
         }
     }

@@ -3,6 +3,7 @@
 
 use crate::{
     accounts::plan::restrictions::{LostChanges, record_loss},
+    cell_client::transient_failure,
     context::Context,
     directory::read,
 };
@@ -81,8 +82,4 @@ async fn confirm_followed_cell(
         cx.cell_admin.source_of_copy(&copy_client.cell, copy_client.account).await.map_err(transient_failure)?;
     let is_on_hold = read::is_on_hold(&cx.directory.local_view()).map_err(transient_failure)?;
     Ok(recorded_source.filter(|cell| !is_on_hold && reported_source.is_none_or(|source| source == *cell)))
-}
-
-fn transient_failure(error: impl ToString) -> TransferFailure {
-    TransferFailure::Transient(error.to_string())
 }
