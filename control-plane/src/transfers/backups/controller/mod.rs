@@ -15,7 +15,7 @@ pub mod target_checks;
 
 use super::{
     command::BackupCommand,
-    plan::{history::HistoryRecorder, propose, target},
+    plan::{history::HistoryRecorder, target},
 };
 use crate::{
     accounts::plan::restrictions,
@@ -178,7 +178,7 @@ async fn back_up(cx: &Context, account: AccountId) -> Result<(), BackupError> {
             cell_client.call::<()>(&Call::AddPermanentFeedConsumer { feed_consumer: feed_consumer() }).await?;
             cell_client.call::<()>(&Call::RemoveFeedConsumer { feed_consumer: feed_consumer() }).await?;
         }
-        return Ok(propose(cx, BackupCommand::DeleteBackupRecord { account }).await?);
+        return Ok(cx.propose(BackupCommand::DeleteBackupRecord { account }).await?);
     };
 
     let interval = Duration::from_secs(u64::from(target.interval_hours) * 3_600);
@@ -187,7 +187,6 @@ async fn back_up(cx: &Context, account: AccountId) -> Result<(), BackupError> {
         needs_full_backup: record.is_unusable,
         due_at: record.backup.due_at,
         last_recorded_chain: record.backup.last_backup.map(|last| last.chain),
-        can_sign: true,
         read_at: started_at,
         progress: cx.running_backups.start(account),
     };
@@ -212,11 +211,8 @@ async fn back_up(cx: &Context, account: AccountId) -> Result<(), BackupError> {
 
     let next_due_at =
         if result.is_ok() { started_at.plus(interval) } else { cx.env.clock.wall_time().plus(BACKUP_RETRY_PAUSE_MAX) };
-    Ok(propose(
-        cx,
-        BackupCommand::RecordBackupResult { account, expected_due_at: record.backup.due_at, result, next_due_at },
-    )
-    .await?)
+    let expected_due_at = record.backup.due_at;
+    Ok(cx.propose(BackupCommand::RecordBackupResult { account, expected_due_at, result, next_due_at }).await?)
 }
 
 /// Waits until the account's backups are stopped or go to another target, or until the account leaves `cell`.

@@ -20,8 +20,6 @@ pub struct BackupSource {
     pub due_at: Timestamp,
     /// The chain of the last backup that the directory has recorded.
     pub last_recorded_chain: Option<String>,
-    /// Whether a new chain is signed. Only the tests of unsigned backups turn this off.
-    pub can_sign: bool,
     /// See [`AccountInfo::read_at`](super::writer::AccountInfo::read_at).
     pub read_at: Timestamp,
     pub progress: Arc<Mutex<BackupProgress>>,
@@ -85,9 +83,8 @@ pub async fn back_up(
     let latest_chain_or_purge_at = newest_chain.map(|(_, started_at)| started_at).max(history.last_purged_at());
     let started_at =
         repository.env.clock.wall_time().0.max(latest_chain_or_purge_at.map_or(0, |at| at.0.saturating_add(1)));
-    let marker = if source.can_sign { SIGNED_MARKER } else { "" };
     let name = format!(
-        "{started_at:013}-{:08x}{marker}{}",
+        "{started_at:013}-{:08x}{SIGNED_MARKER}{}",
         repository.env.rng.u64() >> 32,
         repository.keys.chain_name_suffix()
     );

@@ -81,8 +81,8 @@ impl BackupFixture {
 async fn incremental_backup_restores_newest_version_of_every_key() {
     let fixture = BackupFixture::new().await;
     let repository = fixture.open_repository().await;
-    let mut points = Vec::new();
-    for key in ["a", "b", "a"] {
+    let mut points = vec![fixture.start_unsigned_chain(&repository, "a").await];
+    for key in ["b", "a"] {
         points.push(fixture.put_and_back_up(&repository, key).await.expect("backed up"));
     }
 
@@ -97,7 +97,7 @@ async fn incremental_backup_restores_newest_version_of_every_key() {
 async fn restore_counts_stored_and_intact_objects_and_lists_skipped_ones() {
     let fixture = BackupFixture::new().await;
     let repository = fixture.open_repository().await;
-    let first_backup = fixture.put_and_back_up(&repository, "in a damaged pack").await.expect("backed up");
+    let first_backup = fixture.start_unsigned_chain(&repository, "in a damaged pack").await;
     let pack_file = fixture.pack_file_path(&first_backup);
     fixture.cell.lock().keys.extend(["skipped", "intact"].map(String::from));
 

@@ -12,7 +12,7 @@ mod signatures;
 mod workers;
 
 use super::{
-    BackupError, BackupRepository, Chain, ChainHandle, SecretsKey,
+    BackupError, BackupRepository, Chain, ChainHandle, HistoryEvent, SecretsKey,
     backup::{self, BackupSource},
     writer::AccountInfo,
 };
@@ -30,6 +30,7 @@ use bulkhead_service::{
 };
 use bulkhead_transfer::{
     CellClient, InFlightWindow, Throttle,
+    backup::feed_consumer_name,
     chain_scan::{ChainScan, ObjectFilter},
     signing::ChainKey,
     terms::ChainPurpose,
@@ -84,7 +85,6 @@ impl BackupFixture {
             needs_full_backup: false,
             due_at: Timestamp(u64::MAX),
             last_recorded_chain: None,
-            can_sign: false,
             read_at: Timestamp(0),
             progress: Arc::default(),
         };
@@ -114,7 +114,7 @@ impl BackupFixture {
         repository: &BackupRepository,
         chain: ChainHandle,
     ) -> Result<BackupPoint, BackupError> {
-        let read_at = if self.source.can_sign { self.source.read_at } else { self.env.clock.wall_time() };
+        let read_at = self.source.read_at;
         let account = AccountInfo { name: "team".into(), epoch: Epoch(1), regions: Vec::new(), read_at };
         let account_digest = account.digest(&self.source.cell_client.cell);
         self.cell.lock().terms = repository.job_terms(&chain, ChainPurpose::Write { account_digest })?;
@@ -175,6 +175,18 @@ impl BackupFixture {
         self.cell.lock().keys.push(key.into());
         self.advance_clock(Duration::from_secs(1));
         backup::back_up(repository, &self.source, &|chain| self.write_backup(repository, chain).boxed()).await
+    }
+
+    /// Like [`Self::put_and_back_up`], but starts a chain without signatures, as old builds did.
+    async fn start_unsigned_chain(&self, repository: &BackupRepository, key: &str) -> BackupPoint {
+        self.cell.lock().keys.push(key.into());
+        self.advance_clock(Duration::from_secs(1));
+        let name = format!("{:013}-00000000{}", self.env.clock.wall_time().0, repository.keys.chain_name_suffix());
+        repository.record_events(account(), &[HistoryEvent::ChainStarted]).await.expect("recorded");
+        self.cell.lock().feed_consumer = feed_consumer_name(&name);
+
+        let chain = repository.chain_handle(&Chain::new(repository, account(), name));
+        self.write_backup(repository, chain).await.expect("backed up")
     }
 
     fn advance_clock(&self, duration: Duration) {

@@ -28,7 +28,7 @@ async fn failed_inline_search_is_reported_only_if_chunk_remains_lost() {
     let fixture = BackupFixture::new().await;
     let repository = fixture.open_repository().await;
     fixture.cell.lock().inline_bodies.push((9, "inline".into()));
-    fixture.put_and_back_up(&repository, "0").await.expect("backed up");
+    fixture.start_unsigned_chain(&repository, "0").await;
     fixture.cell.lock().inline_bodies.clear();
 
     let point = fixture.put_and_back_up(&repository, "1").await.expect("backed up");

@@ -7,12 +7,6 @@ use bulkhead_transfer::backup::BackupPage;
 use futures::FutureExt as _;
 use std::fs;
 
-async fn signing_fixture() -> BackupFixture {
-    let mut fixture = BackupFixture::new().await;
-    fixture.source.can_sign = true;
-    fixture
-}
-
 #[tokio::test]
 async fn expired_chain_is_kept_if_the_worker_has_altered_its_successor() {
     type Alteration = fn(&mut FakeCell);
@@ -24,7 +18,7 @@ async fn expired_chain_is_kept_if_the_worker_has_altered_its_successor() {
     ];
 
     for (number, (alter, is_authentic)) in cases.into_iter().enumerate() {
-        let fixture = signing_fixture().await;
+        let fixture = BackupFixture::new().await;
         let repository = fixture.open_repository().await;
         fixture.put_and_back_up(&repository, "a").await.expect("backed up");
         fixture.advance_clock(days(31));
@@ -47,7 +41,7 @@ async fn backup_counts_only_if_the_cell_has_signed_it_for_this_attempt() {
         |page| page.digests.iter_mut().for_each(|digests| digests.account.rows += 1),
     ];
     for alter in alterations {
-        let fixture = signing_fixture().await;
+        let fixture = BackupFixture::new().await;
         let repository = fixture.open_repository().await;
         fixture.cell.lock().alter_page = Some(alter);
 
@@ -55,9 +49,9 @@ async fn backup_counts_only_if_the_cell_has_signed_it_for_this_attempt() {
         assert_eq!(repository.stored_backups().await.points, []);
     }
 
-    let fixture = signing_fixture().await;
+    let fixture = BackupFixture::new().await;
     let repository = fixture.open_repository().await;
-    let later_attempt = backup::BackupSource { read_at: Timestamp(1), ..signing_fixture().await.source };
+    let later_attempt = backup::BackupSource { read_at: Timestamp(1), ..BackupFixture::new().await.source };
     let later_attempt = backup::BackupSource { cell_client: fixture.source.cell_client.clone(), ..later_attempt };
     let result =
         backup::back_up(&repository, &later_attempt, &|chain| fixture.write_backup(&repository, chain).boxed()).await;
@@ -66,11 +60,10 @@ async fn backup_counts_only_if_the_cell_has_signed_it_for_this_attempt() {
 
 #[tokio::test]
 async fn unsigned_chain_is_extended_until_a_full_backup_is_due() {
-    let mut fixture = BackupFixture::new().await;
+    let fixture = BackupFixture::new().await;
     let repository = fixture.open_repository().await;
-    let unsigned = fixture.put_and_back_up(&repository, "a").await.expect("backed up");
+    let unsigned = fixture.start_unsigned_chain(&repository, "a").await;
 
-    fixture.source.can_sign = true;
     assert_eq!(fixture.put_and_back_up(&repository, "b").await.expect("backed up").chain, unsigned.chain);
     fixture.advance_clock(days(31));
     let signed = fixture.put_and_back_up(&repository, "c").await.expect("backed up");

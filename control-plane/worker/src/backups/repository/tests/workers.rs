@@ -18,7 +18,7 @@ use std::fs;
 async fn fixture_with_one_backup() -> (BackupFixture, BackupRepository, BackupPoint, ChainHandle) {
     let fixture = BackupFixture::new().await;
     let repository = fixture.open_repository().await;
-    let point = fixture.put_and_back_up(&repository, "a").await.expect("backed up");
+    let point = fixture.start_unsigned_chain(&repository, "a").await;
     let handle = repository.chain_handle(&repository.load_chain(account(), &point).await.expect("a chain"));
     (fixture, repository, point, handle)
 }
