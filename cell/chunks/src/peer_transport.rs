@@ -11,8 +11,8 @@ use crate::{
 };
 use async_trait::async_trait;
 use bulkhead_model::{NodeId, api::cell::Member};
-use parking_lot::RwLock;
-use std::{collections::HashMap, ops::Range, sync::Arc};
+use parking_lot::{Mutex, RwLock};
+use std::{collections::HashMap, future::pending, ops::Range, sync::Arc};
 use tokio::time::Instant;
 
 /// The chunk stores of the other nodes.
@@ -84,6 +84,22 @@ pub trait PeerTransport: Send + Sync {
 #[derive(Default)]
 pub struct LoopbackTransport {
     nodes: RwLock<HashMap<NodeId, Arc<LocalStore>>>,
+    /// The nodes that accept calls and never respond.
+    pub hung_nodes: Mutex<Vec<NodeId>>,
+    /// One `Arc` for each call to a hung node. The call holds a clone until it is cancelled.
+    pub hung_calls: Mutex<Vec<Arc<()>>>,
+    /// The chunk of each read so far.
+    pub read_chunk_ids: Mutex<Vec<ChunkId>>,
+}
+
+/// Returns members for a [`LoopbackTransport`]. They are numbered from 1, and assigned to three AZs round-robin.
+pub fn loopback_members(count: u64) -> Vec<Member> {
+    let member = |(node, az): (u64, &str)| Member {
+        node: NodeId(node),
+        az: az.parse().expect("the AZ name is valid"),
+        peer_address: ([127, 0, 0, 1], 1).into(),
+    };
+    (1..=count).zip(["az-a", "az-b", "az-c"].into_iter().cycle()).map(member).collect()
 }
 
 impl LoopbackTransport {
@@ -96,8 +112,14 @@ impl LoopbackTransport {
         self.nodes.write().remove(&node);
     }
 
-    fn store_of(&self, node: NodeId) -> Option<Arc<LocalStore>> {
-        self.nodes.read().get(&node).cloned()
+    async fn store_of(&self, peer: &Member) -> Result<Arc<LocalStore>, String> {
+        let is_hung = self.hung_nodes.lock().contains(&peer.node);
+        if is_hung {
+            let call = Arc::new(());
+            self.hung_calls.lock().push(Arc::clone(&call));
+            return pending().await;
+        }
+        self.nodes.read().get(&peer.node).cloned().ok_or_else(|| "it is gone".to_owned())
     }
 }
 
@@ -109,7 +131,7 @@ impl PeerTransport for LoopbackTransport {
         chunk: &Chunk,
         deadline: Instant,
     ) -> Result<(), ReplicaWriteError> {
-        let store = self.store_of(peer.node).ok_or_else(|| ReplicaWriteError::Unreachable("it is gone".to_owned()))?;
+        let store = self.store_of(peer).await.map_err(ReplicaWriteError::Unreachable)?;
         store.replace_wrong_copies(chunk, deadline).await
     }
 
@@ -120,10 +142,8 @@ impl PeerTransport for LoopbackTransport {
         class: IoClass,
         deadline: Instant,
     ) -> Result<(), ReplicaWriteError> {
-        match self.store_of(peer.node) {
-            Some(store) => store.put_with_class(class, chunk.clone(), deadline).await,
-            None => Err(ReplicaWriteError::Unreachable("it is gone".to_owned())),
-        }
+        let store = self.store_of(peer).await.map_err(ReplicaWriteError::Unreachable)?;
+        store.put_with_class(class, chunk.clone(), deadline).await
     }
 
     async fn get(
@@ -134,14 +154,13 @@ impl PeerTransport for LoopbackTransport {
         class: IoClass,
         deadline: Instant,
     ) -> Result<VerifiedBlocks, ReplicaReadError> {
-        match self.store_of(peer.node) {
-            Some(store) => match store.read_with_class(class, id, range, deadline).await {
-                // Behave like the HTTP client, which reports a protocol error if the node responds but one of its disks
-                // is out of service.
-                Err(ReplicaReadError::Unavailable(reason)) => Err(ReplicaReadError::Protocol(reason)),
-                outcome => outcome,
-            },
-            None => Err(ReplicaReadError::Unavailable("it is gone".to_owned())),
+        self.read_chunk_ids.lock().push(id);
+        let store = self.store_of(peer).await.map_err(ReplicaReadError::Unavailable)?;
+        match store.read_with_class(class, id, range, deadline).await {
+            // Behave like the HTTP client, which reports a protocol error if the node responds but one of its disks is
+            // out of service.
+            Err(ReplicaReadError::Unavailable(reason)) => Err(ReplicaReadError::Protocol(reason)),
+            outcome => outcome,
         }
     }
 
@@ -152,10 +171,8 @@ impl PeerTransport for LoopbackTransport {
         class: IoClass,
         deadline: Instant,
     ) -> Result<(), ReplicaReadError> {
-        match self.store_of(peer.node) {
-            Some(store) => store.verify_on_disk(class, id, deadline).await,
-            None => Err(ReplicaReadError::Unavailable("it is gone".to_owned())),
-        }
+        let store = self.store_of(peer).await.map_err(ReplicaReadError::Unavailable)?;
+        store.verify_on_disk(class, id, deadline).await
     }
 
     async fn chunk_presence(
@@ -164,9 +181,7 @@ impl PeerTransport for LoopbackTransport {
         ids: &[ChunkId],
         _deadline: Instant,
     ) -> Result<Vec<bool>, ReplicaReadError> {
-        match self.store_of(peer.node) {
-            Some(store) => Ok(ids.iter().map(|id| store.has_chunk(*id)).collect()),
-            None => Err(ReplicaReadError::Unavailable("it is gone".to_owned())),
-        }
+        let store = self.store_of(peer).await.map_err(ReplicaReadError::Unavailable)?;
+        Ok(ids.iter().map(|id| store.has_chunk(*id)).collect())
     }
 }

@@ -138,17 +138,12 @@ pub enum CopyStatus {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use bulkhead_cell_chunks::peer_transport::loopback_members;
 
     #[test]
     fn only_copies_on_assigned_responding_nodes_are_counted() {
         let chunk = ChunkId { blob: 7, index: 0 };
-        let member = |(node, az): (u64, &str)| Member {
-            node: NodeId(node),
-            az: az.parse().expect("a valid name"),
-            peer_address: ([127, 0, 0, 1], 1).into(),
-        };
-
-        let replicas = [(1, "az-a"), (2, "az-b"), (3, "az-c")].map(member);
+        let replicas = loopback_members(3);
         let copy_status_for = |responses: &[(u64, bool)]| {
             let stored = |is_stored| if is_stored { HashSet::from([chunk]) } else { HashSet::new() };
             let stored = responses.iter().map(|(node, is_stored)| (NodeId(*node), stored(*is_stored))).collect();

@@ -5,9 +5,9 @@
 use bulkhead_cell_chunks::{
     ChunkDirectories, ChunkId, ChunkStore, DiskFactory, LocalStore, LocalStoreConfig, Topology,
     disk::{DiskSpeed, FaultyDisk, IoSimulator, SlowDisk},
-    peer_transport::LoopbackTransport,
+    peer_transport::{LoopbackTransport, loopback_members},
 };
-use bulkhead_model::{AccountId, NodeId, api::cell::Member};
+use bulkhead_model::AccountId;
 use bulkhead_service::{Env, env::SimulatedDiskDelay};
 use futures::StreamExt as _;
 use std::{collections::BTreeMap, path::PathBuf, sync::Arc, time::Duration};
@@ -38,11 +38,7 @@ impl SlowDiskCell {
     pub async fn start(chunk_count: u64) -> Self {
         let Env { clock, rng, .. } = Env::for_tests(1);
         let env = Env::simulated(clock, rng.clone(), SimulatedDiskDelay::new(rng, Duration::ZERO));
-        let members = [(1, "az-a"), (2, "az-b"), (3, "az-c")].map(|(node, az)| Member {
-            node: NodeId(node),
-            az: az.parse().expect("a valid name"),
-            peer_address: ([127, 0, 0, 1], 1).into(),
-        });
+        let members = loopback_members(3);
 
         let loopback = Arc::new(LoopbackTransport::default());
         let mut cell = Self { env, stores: Vec::new(), io_simulators: Vec::new() };
@@ -63,7 +59,7 @@ impl SlowDiskCell {
             let local_store =
                 LocalStore::open_disks(config, directories, disk_factory, &cell.env).await.expect("opens");
             let store = ChunkStore::new(local_store, loopback.clone(), cell.env.clone());
-            store.set_topology(Topology::new(members.to_vec()));
+            store.set_topology(Topology::new(members.clone()));
             loopback.add(member.node, Arc::clone(store.local_store()));
             io_simulators.iter().for_each(|io_simulator| io_simulator.set_speed(Some(DISK_SPEED)));
             cell.stores.push(store);

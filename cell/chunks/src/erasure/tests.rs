@@ -7,19 +7,19 @@ use crate::{
     ReplicaWriteError, Topology,
     disk::FaultyDisk,
     io_pacer::IoClass,
-    payload::{Chunk, Payload, VerifiedBlocks},
-    peer_transport::{LoopbackTransport, PeerTransport},
+    payload::{Chunk, Payload},
+    peer_transport::{LoopbackTransport, loopback_members},
     tests::{account, chunk, chunk_data, chunk_id, config, deadline, new_disk},
 };
 use async_trait::async_trait;
 use bulkhead_cell_limits::{PEER_BREAKER_OPEN_DURATION, PEER_FAILURES_MAX, READ_HEDGE_DELAY};
-use bulkhead_model::{NodeId, Timestamp, api::cell::Member, erasure::ErasureScheme};
+use bulkhead_model::{NodeId, Timestamp, erasure::ErasureScheme};
 use bulkhead_service::{
     Env,
     env::{Clock, Rng, SimulatedDiskDelay},
 };
 use parking_lot::Mutex;
-use std::{collections::BTreeMap, future::pending, mem::take, ops::Range, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, mem::take, ops::Range, sync::Arc, time::Duration};
 use tokio::time::{Instant, advance, timeout};
 
 const SCHEME: ErasureScheme = ErasureScheme::FivePlusFour;
@@ -28,74 +28,16 @@ const CHUNK_LEN: u32 = 5 * SHARD_BODY_LEN - 2;
 const SHARDS_AND_COPIES: ErasureLayout = ErasureLayout { scheme: SCHEME, chunk_len: CHUNK_LEN, has_full_copies: true };
 const SHARDS_ONLY: ErasureLayout = ErasureLayout { has_full_copies: false, ..SHARDS_AND_COPIES };
 
-/// A fake network that records reads and can make nodes hang, and a fake index that reports how the test chunk is
-/// stored.
+/// A fake index that reports how the test chunk is stored.
 #[derive(Default)]
-struct FakeNetworkAndIndex {
-    transport: LoopbackTransport,
-    hung_nodes: Mutex<Vec<NodeId>>,
-    read_chunk_ids: Mutex<Vec<ChunkId>>,
+struct FakeIndex {
     local_layout: Mutex<Option<ErasureLayout>>,
     /// The layout that a linearizable read returns. `None` while there is no quorum.
     linearizable_layout: Mutex<Option<ErasureLayout>>,
 }
 
 #[async_trait]
-impl PeerTransport for FakeNetworkAndIndex {
-    async fn replace_wrong_copies(
-        &self,
-        peer: &Member,
-        chunk: &Chunk,
-        deadline: Instant,
-    ) -> Result<(), ReplicaWriteError> {
-        self.transport.replace_wrong_copies(peer, chunk, deadline).await
-    }
-
-    async fn put(
-        &self,
-        peer: &Member,
-        chunk: &Chunk,
-        class: IoClass,
-        deadline: Instant,
-    ) -> Result<(), ReplicaWriteError> {
-        self.transport.put(peer, chunk, class, deadline).await
-    }
-
-    async fn get(
-        &self,
-        peer: &Member,
-        id: ChunkId,
-        range: Range<u32>,
-        class: IoClass,
-        deadline: Instant,
-    ) -> Result<VerifiedBlocks, ReplicaReadError> {
-        self.read_chunk_ids.lock().push(id);
-        let is_hung = self.hung_nodes.lock().contains(&peer.node);
-        if is_hung { pending().await } else { self.transport.get(peer, id, range, class, deadline).await }
-    }
-
-    async fn verify(
-        &self,
-        peer: &Member,
-        id: ChunkId,
-        class: IoClass,
-        deadline: Instant,
-    ) -> Result<(), ReplicaReadError> {
-        self.transport.verify(peer, id, class, deadline).await
-    }
-
-    async fn chunk_presence(
-        &self,
-        peer: &Member,
-        ids: &[ChunkId],
-        deadline: Instant,
-    ) -> Result<Vec<bool>, ReplicaReadError> {
-        self.transport.chunk_presence(peer, ids, deadline).await
-    }
-}
-
-#[async_trait]
-impl ErasureLayoutSource for FakeNetworkAndIndex {
+impl ErasureLayoutSource for FakeIndex {
     fn local_layout(&self, _id: ChunkId) -> Result<Option<ErasureLayout>, String> {
         Ok(*self.local_layout.lock())
     }
@@ -106,7 +48,8 @@ impl ErasureLayoutSource for FakeNetworkAndIndex {
 }
 
 struct TestCell {
-    network_and_index: Arc<FakeNetworkAndIndex>,
+    network: Arc<LoopbackTransport>,
+    index: Arc<FakeIndex>,
     nodes: BTreeMap<NodeId, (Arc<LocalStore>, FaultyDisk)>,
     store: ChunkStore,
 }
@@ -125,36 +68,30 @@ impl TestCell {
         let rng = Rng::from_seed(1);
         let env =
             Env::simulated(Clock::manual(Timestamp(1)), rng.clone(), SimulatedDiskDelay::new(rng, Duration::ZERO));
-        let network_and_index = Arc::new(FakeNetworkAndIndex::default());
+        let network = Arc::new(LoopbackTransport::default());
+        let index = Arc::new(FakeIndex::default());
         let mut nodes = BTreeMap::new();
-        let mut members = Vec::new();
 
-        for (node, az) in (1..=9).zip(["az-a", "az-b", "az-c"].repeat(3)) {
+        for node in 1..=9 {
             let disk = new_disk(node);
             let local_store =
                 Arc::new(LocalStore::open(config(node), Arc::new(disk.clone()), &env).await.expect("opens"));
-            network_and_index.transport.add(NodeId(node), Arc::clone(&local_store));
+            network.add(NodeId(node), Arc::clone(&local_store));
             nodes.insert(NodeId(node), (local_store, disk));
-            members.push(Member {
-                node: NodeId(node),
-                az: az.parse().expect("a valid name"),
-                peer_address: ([127, 0, 0, 1], 1).into(),
-            });
         }
 
-        let store =
-            ChunkStore::open(config(10), Arc::new(new_disk(10)), network_and_index.clone(), env).await.expect("opens");
-        store.set_topology(Topology::new(members));
-        store.set_layout_source(network_and_index.clone());
+        let store = ChunkStore::open(config(10), Arc::new(new_disk(10)), network.clone(), env).await.expect("opens");
+        store.set_topology(Topology::new(loopback_members(9)));
+        store.set_layout_source(index.clone());
 
-        let cell = Self { network_and_index, nodes, store };
+        let cell = Self { network, index, nodes, store };
         for member in cell.store.replica_nodes(chunk_id(1)) {
             cell.nodes[&member.node].0.put(chunk(1, CHUNK_LEN), deadline()).await.expect("stored");
         }
 
         cell.erasure_code(CHUNK_LEN).await.expect("coded");
-        *cell.network_and_index.local_layout.lock() = Some(layout);
-        *cell.network_and_index.linearizable_layout.lock() = Some(layout);
+        *cell.index.local_layout.lock() = Some(layout);
+        *cell.index.linearizable_layout.lock() = Some(layout);
         if !layout.has_full_copies {
             cell.free_on_all_nodes([chunk_id(1)]);
         }
@@ -186,7 +123,7 @@ impl TestCell {
     }
 
     fn take_read_chunk_ids(&self) -> Vec<ChunkId> {
-        take(&mut *self.network_and_index.read_chunk_ids.lock())
+        take(&mut *self.network.read_chunk_ids.lock())
     }
 
     async fn erasure_code(&self, len: u32) -> Result<(), ErasureCodeError> {
@@ -242,7 +179,7 @@ async fn any_four_lost_shards_are_reconstructed_and_rebuilt() {
     }
 
     cell.free_on_all_nodes([0, 1].map(shard));
-    cell.network_and_index.transport.remove(cell.node_for_shard(0));
+    cell.network.remove(cell.node_for_shard(0));
     assert_eq!(cell.rebuild(&[0, 1]).await, Ok(vec![false, true]));
 }
 
@@ -292,7 +229,7 @@ async fn encoding_reads_local_copy_even_while_other_reads_use_it() {
     let cell = TestCell::new(SHARDS_AND_COPIES).await;
     let mut members = cell.store.replica_nodes(chunk_id(1));
     members[0].node = cell.store.node();
-    cell.store.set_topology(Topology::new(members));
+    cell.store.set_topology(Topology::new(loopback_members(9)));
     cell.store.local_store().put(chunk(1, CHUNK_LEN), deadline()).await.expect("stored");
     let _other_read = cell.store.inner.repair_read_counts.start_read(cell.store.node());
     let (source, _) =
@@ -303,7 +240,7 @@ async fn encoding_reads_local_copy_even_while_other_reads_use_it() {
 #[tokio::test(start_paused = true)]
 async fn reads_of_shards_stop_waiting_for_an_az_that_hangs() {
     let cell = TestCell::new(SHARDS_ONLY).await;
-    *cell.network_and_index.hung_nodes.lock() = [0, 3, 6].map(|number| cell.node_for_shard(number)).to_vec();
+    *cell.network.hung_nodes.lock() = [0, 3, 6].map(|number| cell.node_for_shard(number)).to_vec();
     advance(PEER_BREAKER_OPEN_DURATION).await;
     for _ in 0..PEER_FAILURES_MAX {
         assert_eq!(timeout(READ_HEDGE_DELAY * 3, cell.read(0..CHUNK_LEN)).await, Ok(Ok(())));
@@ -350,7 +287,7 @@ async fn whole_chunk_read_skips_data_shard_encoded_from_other_bytes() {
 #[tokio::test(start_paused = true)]
 async fn read_with_too_few_reachable_shards_queues_a_repair() {
     let cell = TestCell::new(SHARDS_ONLY).await;
-    (0..5).for_each(|number| cell.network_and_index.transport.remove(cell.node_for_shard(number)));
+    (0..5).for_each(|number| cell.network.remove(cell.node_for_shard(number)));
     assert!(matches!(cell.read(0..CHUNK_LEN).await, Err(GetError::Unavailable { .. })));
     assert!(!cell.store.repair_queue().is_empty() && !cell.store.repair_queue().is_lost(chunk_id(1)));
 }
@@ -377,12 +314,12 @@ async fn reconstruction_leaves_out_wrong_parity_with_a_valid_trailer() {
 #[tokio::test(start_paused = true)]
 async fn node_with_stale_index_still_reads_an_erasure_coded_chunk() {
     let cell = TestCell::new(SHARDS_ONLY).await;
-    *cell.network_and_index.local_layout.lock() = None;
+    *cell.index.local_layout.lock() = None;
     assert_eq!(cell.read(0..CHUNK_LEN).await, Ok(()));
     let target = cell.store.replica_nodes(chunk_id(1)).remove(0);
     assert_eq!(cell.store.repair(repair_request(), &target, IoClass::Background, deadline()).await, Ok(()));
     assert!(!cell.store.repair_queue().is_lost(chunk_id(1)) && !cell.nodes[&target.node].0.has_chunk(chunk_id(1)));
-    *cell.network_and_index.linearizable_layout.lock() = None;
+    *cell.index.linearizable_layout.lock() = None;
     assert!(matches!(cell.read(0..CHUNK_LEN).await, Err(GetError::Unavailable { .. })));
 }
 
@@ -393,12 +330,12 @@ async fn erasure_coded_chunk_is_lost_only_if_shards_are_confirmed_missing() {
     cell.store_shard_on_node_of(0, 3).await;
     assert_eq!(cell.read(0..CHUNK_LEN).await, Ok(()), "a shard is found on another node of its AZ");
     cell.free_on_all_nodes([shard(0)]);
-    cell.network_and_index.transport.remove(cell.node_for_shard(0));
+    cell.network.remove(cell.node_for_shard(0));
     assert!(matches!(cell.read(0..CHUNK_LEN).await, Err(GetError::Unavailable { .. })));
     assert!(matches!(cell.rebuild(&[1]).await, Err(ChunkRepairError::SourceUnavailable(_))));
     assert!(!cell.store.repair_queue().is_lost(chunk_id(1)));
 
-    cell.network_and_index.transport.add(cell.node_for_shard(0), Arc::clone(cell.store_for_shard(0)));
+    cell.network.add(cell.node_for_shard(0), Arc::clone(cell.store_for_shard(0)));
     assert!(matches!(cell.read(0..CHUNK_LEN).await, Err(GetError::Missing { .. })));
     assert!(matches!(cell.rebuild(&[1]).await, Err(ChunkRepairError::NoIntactCopy(_))));
     assert!(cell.store.repair_queue().is_lost(chunk_id(1)));
@@ -406,7 +343,7 @@ async fn erasure_coded_chunk_is_lost_only_if_shards_are_confirmed_missing() {
     let restore = |seed| cell.store.restore_lost_chunk(chunk_id(1), account(), chunk_data(seed, CHUNK_LEN), deadline());
     assert_eq!((restore(2).await, restore(1).await), (Err(PutError::ContentConflict), Ok(())));
     assert_eq!(cell.read(0..CHUNK_LEN).await, Ok(()));
-    (0..4).for_each(|number| cell.network_and_index.transport.remove(cell.node_for_shard(number)));
+    (0..4).for_each(|number| cell.network.remove(cell.node_for_shard(number)));
     assert!(matches!(restore(1).await, Err(PutError::NotEnoughReplicas { durable: 5, needed: 6, .. })));
 }
 
@@ -437,6 +374,6 @@ async fn encoding_succeeds_only_if_every_shard_is_intact_on_disk() {
     ));
 
     assert_eq!(cell.erasure_code(CHUNK_LEN).await, Ok(()));
-    cell.network_and_index.transport.remove(cell.node_for_shard(8));
+    cell.network.remove(cell.node_for_shard(8));
     assert!(matches!(cell.erasure_code(CHUNK_LEN).await, Err(ErasureCodeError::WriteFailed { .. })));
 }

@@ -3,29 +3,16 @@
 
 use super::*;
 use crate::{
-    ChunkStore, GetError, PutError, ReplicaWriteError, Topology,
+    ChunkStore, GetError, PutError, Topology,
     extent::ExtentId,
     io_pacer::IoClass,
-    payload::VerifiedBlocks,
-    peer_transport::{LoopbackTransport, PeerTransport},
+    peer_transport::{LoopbackTransport, PeerTransport, loopback_members},
     repair_queue::MissingCopy,
 };
-use async_trait::async_trait;
 use bulkhead_cell_limits::THIRD_COPY_BYTES_MAX;
 use bulkhead_model::api::cell::Member;
-use parking_lot::Mutex;
-use std::{future::pending, ops::Range};
 
 const CHUNK_LEN: u32 = 100_000;
-
-fn members() -> Vec<Member> {
-    let member = |(node, az): (u64, &str)| Member {
-        node: NodeId(node),
-        az: az.parse().expect("the AZ name is valid"),
-        peer_address: ([127, 0, 0, 1], 1).into(),
-    };
-    [(1, "az-a"), (2, "az-b"), (3, "az-c")].map(member).to_vec()
-}
 
 struct TestCell {
     loopback: Arc<LoopbackTransport>,
@@ -35,12 +22,16 @@ struct TestCell {
 }
 
 async fn cell() -> TestCell {
-    cell_with_members(members()).await
+    cell_with_members(loopback_members(3)).await
 }
 
 async fn cell_with_members(members: Vec<Member>) -> TestCell {
+    let disks = members.iter().map(|member| new_disk(member.node.0)).collect();
+    cell_with_disks(members, disks).await
+}
+
+async fn cell_with_disks(members: Vec<Member>, disks: Vec<FaultyDisk>) -> TestCell {
     let loopback = Arc::new(LoopbackTransport::default());
-    let disks: Vec<_> = members.iter().map(|member| new_disk(member.node.0)).collect();
     let mut stores = Vec::new();
     for (node, disk) in (1..).zip(&disks) {
         let transport = Arc::clone(&loopback) as Arc<dyn PeerTransport>;
@@ -120,9 +111,7 @@ async fn put_is_never_acknowledged_with_two_dead_nodes() {
 
 #[tokio::test]
 async fn other_nodes_substitute_for_dead_replicas_but_never_within_one_az() {
-    let nine_members =
-        (1..=9).zip(members().into_iter().cycle()).map(|(node, member)| Member { node: NodeId(node), ..member });
-    let cell = cell_with_members(nine_members.collect()).await;
+    let cell = cell_with_members(loopback_members(9)).await;
     let kill = |nodes: &[u64]| nodes.iter().for_each(|node| cell.loopback.remove(NodeId(*node)));
 
     kill(&[4, 5, 6, 7, 8, 9]);
@@ -144,8 +133,7 @@ async fn other_nodes_substitute_for_dead_replicas_but_never_within_one_az() {
 
 #[tokio::test]
 async fn only_the_replicas_of_a_chunk_count_it_as_missing() {
-    let fourth_member = Member { node: NodeId(4), ..members().remove(0) };
-    let cell = cell_with_members([members(), vec![fourth_member]].concat()).await;
+    let cell = cell_with_members(loopback_members(4)).await;
 
     cell.stores.iter().for_each(|store| store.report_missing_locally(chunk_id(1)));
 
@@ -165,7 +153,7 @@ async fn put_succeeds_on_other_nodes_when_local_disk_fails() {
 #[tokio::test]
 async fn put_requires_two_azs() {
     let cell = cell().await;
-    let mut same_az_members = members();
+    let mut same_az_members = loopback_members(3);
     for member in &mut same_az_members {
         member.az = "az-a".parse().expect("the AZ name is valid");
     }
@@ -193,121 +181,24 @@ async fn chunk_is_missing_only_when_every_replica_has_responded() {
 
 #[tokio::test]
 async fn put_on_full_disks_reports_disk_full() {
-    let loopback = Arc::new(LoopbackTransport::default());
-    let mut stores = Vec::new();
-    for node in 1..=3 {
-        let disk = FaultyDisk::new(node, EXTENT_BYTES);
-        let transport = Arc::clone(&loopback) as Arc<dyn PeerTransport>;
-        let store =
-            ChunkStore::open(config(node), Arc::new(disk), transport, Env::for_tests(node)).await.expect("opens");
-        store.set_topology(Topology::new(members()));
-        loopback.add(NodeId(node), Arc::clone(store.local_store()));
-        stores.push(store);
-    }
-
-    assert_eq!(put(&stores[0], 1).await, Err(PutError::DiskFull));
-}
-
-/// A network in which node 3 accepts calls and never responds.
-#[derive(Default)]
-struct HangingTransport {
-    healthy_nodes: LoopbackTransport,
-    /// One `Arc` for each copy that was sent to node 3. The hanging put holds a clone until it is cancelled, so the
-    /// reference count shows whether the copy is still in flight.
-    copy_guards: Mutex<Vec<Arc<()>>>,
-}
-
-impl HangingTransport {
-    fn copies_in_flight(&self) -> usize {
-        self.copy_guards.lock().iter().filter(|copy| Arc::strong_count(copy) > 1).count()
-    }
-}
-
-#[async_trait]
-impl PeerTransport for HangingTransport {
-    async fn replace_wrong_copies(
-        &self,
-        peer: &Member,
-        chunk: &Chunk,
-        deadline: Instant,
-    ) -> Result<(), ReplicaWriteError> {
-        self.healthy_nodes.replace_wrong_copies(peer, chunk, deadline).await
-    }
-
-    async fn put(
-        &self,
-        peer: &Member,
-        chunk: &Chunk,
-        class: IoClass,
-        deadline: Instant,
-    ) -> Result<(), ReplicaWriteError> {
-        if peer.node != NodeId(3) {
-            return self.healthy_nodes.put(peer, chunk, class, deadline).await;
-        }
-        let copy_guard = Arc::new(());
-        self.copy_guards.lock().push(Arc::clone(&copy_guard));
-        pending().await
-    }
-
-    async fn get(
-        &self,
-        peer: &Member,
-        id: ChunkId,
-        range: Range<u32>,
-        class: IoClass,
-        deadline: Instant,
-    ) -> Result<VerifiedBlocks, ReplicaReadError> {
-        if peer.node == NodeId(3) {
-            pending().await
-        } else {
-            self.healthy_nodes.get(peer, id, range, class, deadline).await
-        }
-    }
-
-    async fn verify(
-        &self,
-        peer: &Member,
-        id: ChunkId,
-        class: IoClass,
-        deadline: Instant,
-    ) -> Result<(), ReplicaReadError> {
-        if peer.node == NodeId(3) {
-            pending().await
-        } else {
-            self.healthy_nodes.verify(peer, id, class, deadline).await
-        }
-    }
-
-    async fn chunk_presence(
-        &self,
-        peer: &Member,
-        ids: &[ChunkId],
-        deadline: Instant,
-    ) -> Result<Vec<bool>, ReplicaReadError> {
-        if peer.node == NodeId(3) {
-            pending().await
-        } else {
-            self.healthy_nodes.chunk_presence(peer, ids, deadline).await
-        }
-    }
+    let cell =
+        cell_with_disks(loopback_members(3), (1..=3).map(|node| FaultyDisk::new(node, EXTENT_BYTES)).collect()).await;
+    assert_eq!(put(&cell.stores[0], 1).await, Err(PutError::DiskFull));
 }
 
 #[tokio::test]
 async fn puts_do_not_wait_for_a_hung_node_and_memory_is_bounded() {
-    let hanging_transport = Arc::new(HangingTransport::default());
-    let node_2_store = LocalStore::open(config(2), Arc::new(new_disk(2)), &Env::for_tests(2)).await.expect("opens");
-    hanging_transport.healthy_nodes.add(NodeId(2), Arc::new(node_2_store));
-
-    let transport = Arc::clone(&hanging_transport) as Arc<dyn PeerTransport>;
-    let store = ChunkStore::open(config(1), Arc::new(new_disk(1)), transport, Env::for_tests(1)).await.expect("opens");
-    store.set_topology(Topology::new(members()));
+    let TestCell { loopback, stores, .. } = cell().await;
+    let store = &stores[0];
+    loopback.hung_nodes.lock().push(NodeId(3));
+    let copies_in_flight = || loopback.hung_calls.lock().iter().filter(|call| Arc::strong_count(call) > 1).count();
 
     let max_in_flight = THIRD_COPY_BYTES_MAX / CHUNK_LEN as usize;
     let put_count = max_in_flight + 50;
     let mut peak_in_flight = 0;
     for number in 0..put_count {
-        put(&store, number as u64).await.expect("the chunk is stored on two nodes");
-        peak_in_flight = peak_in_flight.max(hanging_transport.copies_in_flight());
+        put(store, number as u64).await.expect("the chunk is stored on two nodes");
+        peak_in_flight = peak_in_flight.max(copies_in_flight());
     }
 
     assert!(peak_in_flight > 0, "puts must not wait for their third copy");
@@ -315,30 +206,24 @@ async fn puts_do_not_wait_for_a_hung_node_and_memory_is_bounded() {
     let abandoned_count = store.repair_queue().len();
     assert!(abandoned_count >= 50, "copies beyond the memory limit must be queued for repair: {abandoned_count}");
     assert!(
-        hanging_transport.copy_guards.lock().len() < put_count,
+        loopback.hung_calls.lock().len() < put_count,
         "every put was sent to the hung node, although its circuit breaker should have opened"
     );
 }
 
 #[tokio::test]
 async fn read_does_not_wait_for_hung_replica_if_another_has_the_chunk() {
-    let topology = Topology::new(members());
+    let topology = Topology::new(loopback_members(3));
     let tries_node_3_first = |number: &u64| {
         let order: Vec<_> = topology.replica_nodes(chunk_id(*number)).iter().map(|member| member.node.0).collect();
         order.iter().position(|node| *node == 3) < order.iter().position(|node| *node == 2)
     };
 
     let number = (0..).find(tries_node_3_first).expect("about half of all chunks rank node 3 before node 2");
-    let transport = HangingTransport::default();
-    let node_2_store = LocalStore::open(config(2), Arc::new(new_disk(2)), &Env::for_tests(2)).await.expect("opens");
-    node_2_store.put(chunk(number, CHUNK_LEN), deadline()).await.expect("stored");
-    transport.healthy_nodes.add(NodeId(2), Arc::new(node_2_store));
-
-    let store = ChunkStore::open(config(1), Arc::new(new_disk(1)), Arc::new(transport), Env::for_tests(1))
-        .await
-        .expect("opens");
-    store.set_topology(Topology::new(members()));
-    assert_eq!(get(&store, number).await, Ok(chunk_data(number, CHUNK_LEN)));
+    let cell = cell().await;
+    cell.loopback.hung_nodes.lock().push(NodeId(3));
+    cell.stores[1].local_store().put(chunk(number, CHUNK_LEN), deadline()).await.expect("stored");
+    assert_eq!(get(&cell.stores[0], number).await, Ok(chunk_data(number, CHUNK_LEN)));
 }
 
 #[tokio::test]
@@ -346,7 +231,7 @@ async fn chunk_is_lost_only_when_every_node_reports_no_copy() {
     let cell = cell().await;
     let store = &cell.stores[0];
     let request = crate::RepairRequest { chunk_id: chunk_id(1), account: account(), chunk_len: CHUNK_LEN };
-    let repair = async || store.repair(request, &members()[0], IoClass::Background, deadline()).await;
+    let repair = async || store.repair(request, &loopback_members(3)[0], IoClass::Background, deadline()).await;
     store.report_missing_locally(chunk_id(1));
     cell.loopback.remove(NodeId(3));
     assert!(repair().await.is_err());

@@ -138,18 +138,10 @@ pub fn plan_repairs(missing: &[(MissingCopy, RepairRequest)], survey: &ChunkSurv
 #[cfg(test)]
 mod tests {
     use super::*;
+    use bulkhead_cell_chunks::peer_transport::loopback_members;
     use bulkhead_model::{AccountId, NodeId};
 
     const ACCOUNT: u64 = AccountId::FIRST;
-
-    fn members() -> Vec<Member> {
-        let member = |(node, az): (u64, &str)| Member {
-            node: NodeId(node),
-            az: az.parse().expect("a valid name"),
-            peer_address: ([127, 0, 0, 1], 1).into(),
-        };
-        [(1, "az-a"), (2, "az-b"), (3, "az-c")].map(member).to_vec()
-    }
 
     fn chunk(number: u128) -> ChunkId {
         ChunkId { blob: number, index: 0 }
@@ -172,7 +164,7 @@ mod tests {
         let plan = plan_repairs(
             &[missing(1, 1), missing(2, 1), missing(2, 2), missing(3, 1)],
             &survey,
-            &Topology::new(members()),
+            &Topology::new(loopback_members(3)),
         );
         let order: Vec<_> = plan
             .tasks
@@ -185,8 +177,11 @@ mod tests {
 
     #[test]
     fn unresponsive_node_counts_as_no_copy() {
-        let repair_plan =
-            plan_repairs(&[missing(1, 1)], &survey_with_chunks(&[(1, &[]), (2, &[])]), &Topology::new(members()));
+        let repair_plan = plan_repairs(
+            &[missing(1, 1)],
+            &survey_with_chunks(&[(1, &[]), (2, &[])]),
+            &Topology::new(loopback_members(3)),
+        );
         assert_eq!(repair_plan.tasks[0].tolerable_losses, None);
     }
 
@@ -195,7 +190,7 @@ mod tests {
         let plan = plan_repairs(
             &[missing(1, 1), missing(1, 2)],
             &survey_with_chunks(&[(2, &[]), (3, &[1])]),
-            &Topology::new(members()),
+            &Topology::new(loopback_members(3)),
         );
         assert_eq!((plan.tasks.len(), plan.tasks[0].target.node, plan.waiting_count), (1, NodeId(2), 1));
     }
@@ -203,7 +198,7 @@ mod tests {
     #[test]
     fn copies_that_exist_or_belong_on_another_node_are_resolved() {
         let survey = survey_with_chunks(&[(1, &[1]), (2, &[]), (3, &[])]);
-        let plan = plan_repairs(&[missing(1, 1), missing(2, 9)], &survey, &Topology::new(members()));
+        let plan = plan_repairs(&[missing(1, 1), missing(2, 9)], &survey, &Topology::new(loopback_members(3)));
         assert_eq!((plan.tasks, plan.resolved), (vec![], vec![missing(1, 1).0, missing(2, 9).0]));
     }
 }
