@@ -2,10 +2,11 @@
 //! of the index.
 
 use super::{
-    Caller, OpError, bucket::RESUBMITTED_REQUEST_ID_BIT, control_plane_client::ControlPlaneClient, encryption::Keyring,
-    faults::FaultInjector, grantees::CanonicalIdCache, journal::Journals, md5_pool::Md5Pool,
-    memory_budget::MemoryBudgets, queues::LongPollWaiters, request_counts::RecentRequestCounts,
-    streamed_uploads::StreamedUploads, upload_body::ChunkingPolicy, upload_initiator::InitiatorTagger,
+    AuthorizationContext, Caller, OpError, bucket::RESUBMITTED_REQUEST_ID_BIT,
+    control_plane_client::ControlPlaneClient, encryption::Keyring, faults::FaultInjector, grantees::CanonicalIdCache,
+    journal::Journals, md5_pool::Md5Pool, memory_budget::MemoryBudgets, queues::LongPollWaiters,
+    request_counts::RecentRequestCounts, streamed_uploads::StreamedUploads, upload_body::ChunkingPolicy,
+    upload_initiator::InitiatorTagger,
 };
 use bulkhead_cell_admission::AdmissionGate;
 use bulkhead_cell_chunks::ChunkStore;
@@ -215,6 +216,12 @@ impl NodeContext {
     /// The deadline of a commit that starts now, after the body has arrived.
     pub fn commit_deadline(&self) -> Instant {
         self.env.clock.now() + COMMIT_TIMEOUT
+    }
+
+    /// Returns a caller for work that the cell does as the root user of `account`.
+    pub(crate) fn internal_caller(&self, account: AccountId) -> Caller {
+        let request_id = RequestId(self.env.rng.u128());
+        Caller::internal(account, AuthorizationContext::root(account), request_id, self.commit_deadline())
     }
 
     /// The deadline of a chunk write or read that starts now.

@@ -4,7 +4,7 @@
 //! The old bytes are released only after the new bytes have been read back and verified.
 
 use super::{
-    AuthorizationContext, Caller, NodeContext, OpError,
+    Caller, NodeContext, OpError,
     blob_io::{self, ObjectData, StoredBody},
     body::{Body, DeclaredDigests},
     data_keys::DataKey,
@@ -17,7 +17,7 @@ use bulkhead_cell_index::{
     version::ClientVersionId,
     version_lookup::StoredVersion,
 };
-use bulkhead_model::{AccountId, RequestId};
+use bulkhead_model::AccountId;
 use futures::TryStreamExt as _;
 use md5::{Digest as _, Md5};
 
@@ -31,7 +31,7 @@ pub async fn run(
     key: &str,
     version: ClientVersionId,
 ) -> Result<Option<u64>, OpError> {
-    let caller = internal_caller(node, bucket.owner);
+    let caller = node.internal_caller(bucket.owner);
     let view = node.linearizable_view(&caller).await?;
     let existing = view.version(bucket, key, Some(version))?.and_then(StoredVersion::into_object);
     let Some(old_object) = existing.filter(|object| object.encryption.is_none()) else { return Ok(None) };
@@ -99,7 +99,7 @@ async fn encrypt_segments(
     let chunking = ChunkingPolicy { inline_bytes_max: None, ..node.chunking };
     let mut stored_bodies = Vec::new();
     for segment in segments.iter().filter(|segment| segment.len > 0) {
-        let caller = internal_caller(node, owner);
+        let caller = node.internal_caller(owner);
         let len = segment.len;
         let read = |segment, key| {
             let object_data =
@@ -121,13 +121,4 @@ async fn encrypt_segments(
 
 fn require_copy_matches(is_same: bool) -> Result<(), OpError> {
     if is_same { Ok(()) } else { Err(OpError::Internal("the encrypted copy does not match the original".into())) }
-}
-
-fn internal_caller(node: &NodeContext, account: AccountId) -> Caller {
-    Caller::internal(
-        account,
-        AuthorizationContext::root(account),
-        RequestId(node.env.rng.u128()),
-        node.commit_deadline(),
-    )
 }

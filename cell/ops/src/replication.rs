@@ -250,24 +250,13 @@ fn build_caller(
 ) -> Caller {
     let service = matches!(identity, bulkhead_policy::Caller::Service(_)).then_some(REPLICATION_PRINCIPAL);
     let values = Box::new(service_condition_values(node, source_bucket, service));
-    let requester = Arc::new(AuthorizationContext {
+    let requester = AuthorizationContext {
         identity,
         caller_policies,
         condition_values: values,
         policy_cache: PolicyCache::default(),
-    });
-    let request_id = RequestId(node.env.rng.u128());
-    let deadline = node.commit_deadline();
-    Caller {
-        account,
-        requester,
-        request_id,
-        routed_account_and_epoch: None,
-        deadline,
-        admission: None,
-        version_origin: None,
-        call: None,
-    }
+    };
+    Caller::internal(account, requester, RequestId(node.env.rng.u128()), node.commit_deadline())
 }
 
 /// Checks that the replication role may read an object, and returns the object's encryption key. Returns `None` if the

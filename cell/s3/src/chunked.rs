@@ -267,21 +267,12 @@ fn malformed(reason: &str) -> BodyError {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::signature::{CredentialScope, SigningKeyCache};
+    use crate::{
+        fuzz::decode,
+        signature::{CredentialScope, SigningKeyCache},
+    };
     use bulkhead_cell_index::date::parse_amz_date;
     use proptest::prelude::*;
-
-    /// Feeds `encoded` to the decoder in fragments of `fragment_bytes` bytes.
-    fn decode(mut decoder: Decoder, encoded: &[u8], fragment_bytes: usize) -> Result<(Vec<u8>, Trailers), BodyError> {
-        let mut payload = Vec::new();
-        for fragment in encoded.chunks(fragment_bytes) {
-            let mut input = Bytes::copy_from_slice(fragment);
-            while let Some(bytes) = decoder.next_payload(&mut input)? {
-                payload.extend_from_slice(&bytes);
-            }
-        }
-        Ok((payload, decoder.finish()?.0))
-    }
 
     fn decode_unsigned(encoded: &[u8]) -> Result<(Vec<u8>, Trailers), BodyError> {
         decode(Decoder::unsigned(), encoded, 3)

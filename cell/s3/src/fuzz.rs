@@ -95,7 +95,12 @@ pub fn chunked_bodies(input: &[u8]) {
     assert_eq!(decode(Decoder::unsigned(), &reencoded, 7), Ok((payload, trailers)));
 }
 
-fn decode(mut decoder: Decoder, encoded: &[u8], fragment_bytes: usize) -> Result<(Vec<u8>, Trailers), BodyError> {
+/// Feeds `encoded` to the decoder in fragments of `fragment_bytes` bytes.
+pub(crate) fn decode(
+    mut decoder: Decoder,
+    encoded: &[u8],
+    fragment_bytes: usize,
+) -> Result<(Vec<u8>, Trailers), BodyError> {
     let mut payload = Vec::new();
     for fragment in encoded.chunks(fragment_bytes.max(1)) {
         let mut input = Bytes::copy_from_slice(fragment);

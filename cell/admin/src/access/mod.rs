@@ -70,23 +70,9 @@ fn evaluate_access<R: StateReader>(
     };
 
     let missing_keys = Arc::clone(&condition_values.missing_keys);
-    let requester = Arc::new(AuthorizationContext {
-        identity,
-        caller_policies,
-        condition_values: Box::new(condition_values),
-        policy_cache,
-    });
-
-    let caller = Caller {
-        account: charged_account,
-        requester,
-        request_id: RequestId(0),
-        routed_account_and_epoch: None,
-        deadline,
-        admission: None,
-        version_origin: None,
-        call: None,
-    };
+    let condition_values = Box::new(condition_values);
+    let requester = AuthorizationContext { identity, caller_policies, condition_values, policy_cache };
+    let caller = Caller::internal(charged_account, requester, RequestId(0), deadline);
 
     let mut blocked_by = Vec::new();
     let verdict = match &resource {

@@ -3,7 +3,7 @@
 
 use super::pack::{self, TABLE_ENTRY_BYTES, TableEntry};
 use crate::{
-    AuthorizationContext, Caller, NodeContext, OpError,
+    NodeContext, OpError,
     blob_io::{self, AccountBlobStore, ObjectData},
     body::{Body, BodyStream, DeclaredDigests},
     data_keys::DataKey,
@@ -18,7 +18,7 @@ use bulkhead_cell_index::{
     upload_epochs::BlobLease,
 };
 use bulkhead_cell_limits::packs::{COMMIT_ATTEMPTS_MAX, COMMIT_RETRY_PAUSE, COPIED_BYTES_PER_SECOND, UNUSED_BYTES_MIN};
-use bulkhead_model::{AccountId, RequestId};
+use bulkhead_model::AccountId;
 use futures::{StreamExt as _, TryStreamExt as _};
 use std::time::Duration;
 
@@ -42,7 +42,7 @@ impl<'c> PackRewriter<'c> {
     pub async fn new(node: &'c NodeContext, account: AccountId) -> Result<Self, OpError> {
         let view = node.index.local_view();
         let id = view.account_key(account)?.ok_or(Rejection::NoSuchAccount)?.id;
-        let key = node.account_key_by_id(&internal_caller(node, account), &view, account, id).await?;
+        let key = node.account_key_by_id(&node.internal_caller(account), &view, account, id).await?;
         Ok(Self { node, account, key: DataKey::from_account_key(key) })
     }
 
@@ -51,12 +51,8 @@ impl<'c> PackRewriter<'c> {
     /// # Errors
     /// Fails like [`pack::read_table`].
     pub async fn read_piece_table(&self, pack: SourceBlob) -> Result<Vec<TableEntry>, OpError> {
-        let blob_store = AccountBlobStore::new(
-            self.node,
-            &internal_caller(self.node, self.account),
-            self.account,
-            self.key.secret(),
-        );
+        let blob_store =
+            AccountBlobStore::new(self.node, &self.node.internal_caller(self.account), self.account, self.key.secret());
         pack::read_table(&blob_store, pack).await
     }
 
@@ -101,7 +97,7 @@ impl<'c> PackRewriter<'c> {
         let chunking = ChunkingPolicy { inline_bytes_max: None, ..node.chunking };
         let stored_body = blob_io::store_body(
             node,
-            &internal_caller(node, self.account),
+            &node.internal_caller(self.account),
             self.account,
             chunking,
             Some(&self.key),
@@ -139,7 +135,7 @@ impl<'c> PackRewriter<'c> {
     /// Fails if the command is rejected or the last attempt fails.
     pub async fn commit(&self, command: PackCommand) -> Result<(), OpError> {
         let node = self.node;
-        let caller = internal_caller(self.node, self.account);
+        let caller = self.node.internal_caller(self.account);
         let mut attempts = 1;
         loop {
             match node
@@ -163,7 +159,7 @@ impl<'c> PackRewriter<'c> {
         let object_data = ObjectData { layout: Layout::Segments(segments), manifest, len, data_key: Some(key) };
         blob_io::read_for_copy(
             self.node,
-            &internal_caller(self.node, self.account),
+            &self.node.internal_caller(self.account),
             self.node.index.local_view(),
             object_data,
             0..len,
@@ -191,13 +187,4 @@ fn extend_to_whole_pieces(used_ranges: &ByteRanges, table: &[TableEntry]) -> (By
     }
 
     (kept_ranges, new_table)
-}
-
-fn internal_caller(node: &NodeContext, account: AccountId) -> Caller {
-    Caller::internal(
-        account,
-        AuthorizationContext::root(account),
-        RequestId(node.env.rng.u128()),
-        node.commit_deadline(),
-    )
 }

@@ -13,7 +13,7 @@ use super::{
     invalid_parameter,
 };
 use crate::{
-    AuthorizationContext, Caller, NodeContext, OpError,
+    NodeContext, OpError,
     encryption::UnwrappedAccountKey,
     queues::{self, ReceiveOptions, render},
 };
@@ -31,7 +31,7 @@ use bulkhead_cell_limits::sns::{
     ATTRIBUTE_BYTES_MAX, WEBHOOK_BATCH_MAX, WEBHOOK_RESPONSE_HEAD_BYTES_MAX, WEBHOOK_TIMEOUT, WORKER_TIME_SLICE,
 };
 use bulkhead_model::{
-    AccountId, RequestId,
+    AccountId,
     settings::{Host, HostAllowlist, WEBHOOK_HOSTS},
 };
 use bulkhead_service::client::{self, ClientError, ExternalClient};
@@ -133,13 +133,7 @@ impl WebhookSender {
             let client = OnceCell::new();
             let deadline = node.env.clock.now() + WORKER_TIME_SLICE;
             while node.env.clock.now() < deadline {
-                let caller = Caller::internal(
-                    account,
-                    AuthorizationContext::root(account),
-                    RequestId(node.env.rng.u128()),
-                    node.commit_deadline(),
-                );
-
+                let caller = node.internal_caller(account);
                 let webhook = Webhook::load(SnsOps { node, caller: &caller }, queue_name).await?;
                 let client = client.get_or_try_init(|| self.create_client(&webhook.endpoint.address)).await?;
                 if !webhook.deliver_batch(client, &mut stats).await? {

@@ -120,7 +120,20 @@ pub fn error_reply(error: Error, request_id: &str) -> Reply {
         (error.code.status(), error.code.name(), &*error.message)
     };
 
-    let document = XmlWriter::document_in_namespace("ErrorResponse", Some(NAMESPACE_IAM), |xml| {
+    let mut reply = xml_error_reply(NAMESPACE_IAM, status, code, message, request_id);
+    reply.headers.extend(error.headers);
+    reply
+}
+
+/// Formats an error in the query protocol, which IAM, STS and SNS share.
+pub(crate) fn xml_error_reply(
+    namespace: &str,
+    status: StatusCode,
+    code: &str,
+    message: &str,
+    request_id: &str,
+) -> Reply {
+    let document = XmlWriter::document_in_namespace("ErrorResponse", Some(namespace), |xml| {
         xml.parent_element("Error", |xml| {
             xml.text("Type", if status.is_server_error() { "Receiver" } else { "Sender" });
             xml.text("Code", code);
@@ -129,9 +142,7 @@ pub fn error_reply(error: Error, request_id: &str) -> Reply {
         xml.text("RequestId", request_id);
     });
 
-    let mut reply = Reply { status, ..Reply::xml(document) }.with_header(header::CONTENT_TYPE, "text/xml");
-    reply.headers.extend(error.headers);
-    reply
+    Reply { status, ..Reply::xml(document) }.with_header(header::CONTENT_TYPE, "text/xml")
 }
 
 /// Fuzz target. The input is the form-encoded body of an IAM or STS request.

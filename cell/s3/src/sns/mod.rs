@@ -190,17 +190,8 @@ pub fn error_reply(error: Error, request_id: &str) -> Reply {
         code => (error.code.status(), code),
     };
 
-    let document =
-        XmlWriter::document_in_namespace("ErrorResponse", Some(MessagingService::Sns.xml_namespace()), |xml| {
-            xml.parent_element("Error", |xml| {
-                xml.text("Type", if status.is_server_error() { "Receiver" } else { "Sender" });
-                xml.text("Code", code);
-                xml.sanitized_text("Message", &error.message);
-            });
-            xml.text("RequestId", request_id);
-        });
-
-    let mut reply = Reply { status, ..Reply::xml(document) }.with_header(header::CONTENT_TYPE, "text/xml");
+    let mut reply =
+        crate::query::xml_error_reply(MessagingService::Sns.xml_namespace(), status, code, &error.message, request_id);
     reply.headers.extend(error.headers);
     reply
 }
