@@ -21,7 +21,7 @@ pub(super) async fn put_desired_state(
     document: AccountDocument,
 ) -> Result<(), AdminError> {
     crate::secrets::prepare_for_new_account(&admin).await?;
-    admin.execute(Command::SetAccount(Box::new(to_set_account_command(&admin, account, document)?))).await?;
+    admin.execute(to_set_account_command(&admin, account, document)?.into()).await?;
     Ok(())
 }
 

@@ -90,22 +90,13 @@ fn add_version_locks(account_locks: &mut AccountLocks, attributes: &VersionAttri
 mod tests {
     use super::*;
     use bulkhead_cell_index::{
-        command::{BucketChange, Command, CommandResponse, DeleteObject, PutObject, Rejection},
+        command::{Command, CommandResponse, DeleteObject, PutObject, Rejection},
         record::BucketId,
         version::{ClientVersionId, VersionId},
     };
-    use bulkhead_index_testing::{TestIndex, account};
+    use bulkhead_index_testing::{TestIndex, account, create_object_lock_bucket};
 
     const DAY_MS: u64 = 24 * 60 * 60 * 1000;
-
-    fn create_object_lock_bucket(test_index: &mut TestIndex, name: &str) -> BucketId {
-        let bucket = test_index.create_bucket(name, 1);
-        for change in [BucketChange::Versioning { enabled: true }, BucketChange::ObjectLock { default_retention: None }]
-        {
-            test_index.run_ok(Command::ChangeBucket { bucket, change });
-        }
-        bucket
-    }
 
     fn put_version(
         test_index: &mut TestIndex,
@@ -150,8 +141,8 @@ mod tests {
     fn latest_retention_date_is_found_with_any_page_size() {
         let mut test_index = TestIndex::new();
         test_index.create_bucket("plain", 1);
-        let first_bucket = create_object_lock_bucket(&mut test_index, "first");
-        let second_bucket = create_object_lock_bucket(&mut test_index, "second");
+        let first_bucket = create_object_lock_bucket(&mut test_index, "first", 1);
+        let second_bucket = create_object_lock_bucket(&mut test_index, "second", 1);
         let (long_retention, compliance_until) = retention_attributes(&test_index, RetentionMode::Compliance, 9);
         let (short_retention, _) = retention_attributes(&test_index, RetentionMode::Compliance, 5);
         let (governance_retention, governance_until) = retention_attributes(&test_index, RetentionMode::Governance, 30);
@@ -189,7 +180,7 @@ mod tests {
     #[test]
     fn lock_blocks_deletion_of_version_bucket_and_account() {
         let mut test_index = TestIndex::new();
-        let bucket = create_object_lock_bucket(&mut test_index, "locked");
+        let bucket = create_object_lock_bucket(&mut test_index, "locked", 1);
         let (attributes, until) = retention_attributes(&test_index, RetentionMode::Compliance, 9);
         let version = put_version(&mut test_index, bucket, "k", attributes);
         let object =

@@ -62,8 +62,8 @@ pub(super) async fn continue_purge(
 #[cfg(test)]
 mod tests {
     use crate::tests::{ACCOUNT_PATH, TestNode};
-    use bulkhead_cell_index::{command::Command, record::AccountSettingsRecord};
-    use bulkhead_index_testing::account;
+    use bulkhead_cell_index::record::AccountSettingsRecord;
+    use bulkhead_index_testing::put_settings;
     use http::{Method, StatusCode};
 
     #[tokio::test(flavor = "multi_thread")]
@@ -72,7 +72,7 @@ mod tests {
         node.put_account(ACCOUNT_PATH, 2).await;
 
         let settings = AccountSettingsRecord { is_suspended: true, version: 1, ..AccountSettingsRecord::default() };
-        node.admin.execute(Command::PutSettings { account: account(1), settings }).await.expect("the account exists");
+        node.admin.execute(put_settings(1, settings)).await.expect("the account exists");
         for (query, expected) in
             [("", StatusCode::BAD_REQUEST), ("?epoch=1", StatusCode::BAD_REQUEST), ("?epoch=2", StatusCode::OK)]
         {

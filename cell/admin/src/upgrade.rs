@@ -2,7 +2,7 @@
 
 use super::{AdminState, accounts::validate_limits, error::AdminError, routing::ServeEndpoint as _};
 use axum::Router;
-use bulkhead_cell_index::{command::Command, record::Account, restrictions::RestrictionCommand, undo};
+use bulkhead_cell_index::{command::SetAccount, record::Account, restrictions::RestrictionCommand, undo};
 use bulkhead_model::{
     AccountId, AccountLimits, Epoch,
     api::{cell::ActivateCopy, typed_endpoint::Endpoint},
@@ -78,7 +78,7 @@ async fn put_account(
     PutAccount { display_name, email, epoch }: PutAccount,
 ) -> Result<(), AdminError> {
     crate::secrets::prepare_for_new_account(&admin).await?;
-    admin.execute(Command::PutAccount { account, record: Account { display_name, email, epoch } }).await?;
+    admin.execute(SetAccount::new(account, Account { display_name, email, epoch }).into()).await?;
     Ok(())
 }
 
@@ -87,6 +87,9 @@ async fn put_limits(
     account: AccountId,
     PutLimits { limits, version }: PutLimits,
 ) -> Result<(), AdminError> {
-    admin.execute(Command::PutLimits { account, limits: validate_limits(limits, version)? }).await?;
+    let limits = validate_limits(limits, version)?;
+    let view = admin.index.linearizable_view(admin.deadline()).await?;
+    let record = view.account(account)?.ok_or(AdminError::NoSuchAccount)?;
+    admin.execute(SetAccount { may_create: false, limits, ..SetAccount::new(account, record) }.into()).await?;
     Ok(())
 }

@@ -62,7 +62,6 @@ impl Identity {
 pub struct Role {
     /// The policy that determines who may assume the role, as the client sent it, but with the unique ids of its users
     /// and roles added by [`bulkhead_policy::add_principal_ids`]. It was valid when it was stored.
-    #[serde(rename = "trust")]
     pub trust_policy: String,
     pub description: Option<String>,
     /// How long a session may last.

@@ -199,11 +199,7 @@ impl Lifecycle {
             Expiration::ExpiredDeleteMarkers | Expiration::Never => None,
         };
 
-        let expirations = self
-            .active_rules()
-            .filter(|rule| rule.filter.matches(input))
-            .filter_map(|rule| Some((expires_at(rule)?, rule)));
-        expirations.min_by_key(|(expires_at, _)| *expires_at)
+        self.earliest_expiry(|filter| filter.matches(input), expires_at)
     }
 
     /// Returns when a noncurrent version expires, and by which rule. `newer_version_count` is the number of newer
@@ -224,11 +220,7 @@ impl Lifecycle {
             Some(day_length.end_after_days(replaced_at, expiration.days))
         };
 
-        let expirations = self
-            .active_rules()
-            .filter(|rule| rule.filter.matches(input))
-            .filter_map(|rule| Some((expires_at(rule)?, rule)));
-        expirations.min_by_key(|(expires_at, _)| *expires_at)
+        self.earliest_expiry(|filter| filter.matches(input), expires_at)
     }
 
     /// Returns when a delete marker without older versions is removed, and the rule that removes it. A rule with
@@ -247,12 +239,7 @@ impl Lifecycle {
             Expiration::Never => None,
         };
 
-        let matches_key =
-            |rule: &&LifecycleRule| !rule.filter.has_size_or_tag_condition() && rule.filter.matches_key(key);
-        self.active_rules()
-            .filter(matches_key)
-            .filter_map(|rule| Some((expires_at(rule)?, rule)))
-            .min_by_key(|(expires_at, _)| *expires_at)
+        self.earliest_expiry(|filter| !filter.has_size_or_tag_condition() && filter.matches_key(key), expires_at)
     }
 
     /// Returns when an incomplete multipart upload is aborted, and the rule that aborts it.
@@ -262,14 +249,18 @@ impl Lifecycle {
         initiated_at: Timestamp,
         day_length: DayLength,
     ) -> Option<(Timestamp, &LifecycleRule)> {
-        let matches_key =
-            |rule: &&LifecycleRule| !rule.filter.has_size_or_tag_condition() && rule.filter.matches_key(key);
         let expires_at =
             |rule: &LifecycleRule| Some(day_length.end_after_days(initiated_at, rule.abort_uploads_after_days?));
-        self.active_rules()
-            .filter(matches_key)
-            .filter_map(|rule| Some((expires_at(rule)?, rule)))
-            .min_by_key(|(expires_at, _)| *expires_at)
+        self.earliest_expiry(|filter| !filter.has_size_or_tag_condition() && filter.matches_key(key), expires_at)
+    }
+
+    fn earliest_expiry(
+        &self,
+        matches: impl Fn(&ObjectFilter) -> bool,
+        expires_at: impl Fn(&LifecycleRule) -> Option<Timestamp>,
+    ) -> Option<(Timestamp, &LifecycleRule)> {
+        let rules = self.active_rules().filter(|rule| matches(&rule.filter));
+        rules.filter_map(|rule| Some((expires_at(rule)?, rule))).min_by_key(|(expires_at, _)| *expires_at)
     }
 
     /// Whether any active expiration rule matches the object. `is_current` selects between the rules for current and

@@ -101,7 +101,6 @@ pub struct CopyPosition {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum CopyScanProgress {
     #[default]
-    #[serde(rename = "NotBegun")]
     NotStarted,
     Account {
         after: Bytes,

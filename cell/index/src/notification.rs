@@ -2,7 +2,6 @@
 //! records require at least data format 14.
 
 use crate::{
-    legacy::StoredObjectEvent,
     queue::{MessageDestination, QueueId},
     record::{BucketId, Etag, Object, UploadId},
     storage_class::StorageClass,
@@ -147,7 +146,10 @@ pub enum RequestVerb {
     Copy,
 }
 
+/// This type and [`ObjectEvent`] can gain optional fields: see [`bulkhead_model::tagged`]. An event that sets such a
+/// field is stored tagged.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
 pub struct BucketEvent {
     pub time: Timestamp,
     pub sequencer: u64,
@@ -162,7 +164,7 @@ pub struct BucketEvent {
 
 /// A change of a version or of a multipart upload.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(from = "StoredObjectEvent", into = "StoredObjectEvent")]
+#[serde(deny_unknown_fields)]
 pub struct ObjectEvent {
     pub kind: Kind,
     pub key: String,

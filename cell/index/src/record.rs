@@ -216,6 +216,26 @@ pub struct Object {
     pub manifest: Option<Box<Manifest>>,
 }
 
+impl Object {
+    /// Returns an object that has none of the optional properties.
+    pub fn new(len: u64, etag: Etag, modified_at: Timestamp, layout: Layout) -> Self {
+        Self {
+            len,
+            etag,
+            modified_at,
+            checksum: None,
+            headers: ContentHeaders::default(),
+            layout,
+            parts: Vec::new(),
+            version: None,
+            attributes: VersionAttributes::default(),
+            encryption: None,
+            replication_status: None,
+            manifest: None,
+        }
+    }
+}
+
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Account {
     pub display_name: String,

@@ -239,17 +239,19 @@ impl Job for PurgeJob {
 mod tests {
     use super::*;
     use bulkhead_cell_index::{
-        command::{BucketChange, PutObject},
+        command::PutObject,
         record::AccountSettingsRecord,
         version::{Retention, RetentionMode, VersionAttributes},
     };
-    use bulkhead_index_testing::{TestIndex, account, create_upload, delete_objects, upload_id};
+    use bulkhead_index_testing::{
+        TestIndex, account, create_object_lock_bucket, create_upload, delete_objects, put_settings, upload_id,
+    };
     use bulkhead_model::Timestamp;
     use bulkhead_service::env::Clock;
 
     fn set_suspended(test_index: &mut TestIndex, suspended: bool, version: u64) {
         let settings = AccountSettingsRecord { is_suspended: suspended, version, ..AccountSettingsRecord::default() };
-        test_index.run_ok(Command::PutSettings { account: account(1), settings });
+        test_index.run_ok(put_settings(1, settings));
     }
 
     /// Runs a complete purge of account 1.
@@ -266,15 +268,6 @@ mod tests {
         panic!("the purge did not finish: {progress:?}");
     }
 
-    fn create_object_lock_bucket(test_index: &mut TestIndex, name: &str) -> BucketId {
-        let bucket = test_index.create_bucket(name, 1);
-        for change in [BucketChange::Versioning { enabled: true }, BucketChange::ObjectLock { default_retention: None }]
-        {
-            test_index.run_ok(Command::ChangeBucket { bucket, change });
-        }
-        bucket
-    }
-
     fn put(test_index: &mut TestIndex, bucket: BucketId, key: &str, attributes: VersionAttributes) {
         let put = test_index.build_inline_put(bucket, key, 1, 5);
         test_index.run_ok(Command::PutObject(PutObject { attributes, ..put }));
@@ -284,7 +277,7 @@ mod tests {
     fn purge_empties_the_account_and_leaves_other_accounts_intact() {
         let mut test_index = TestIndex::new();
         let unversioned_bucket = test_index.create_bucket("plain", 1);
-        let bucket_with_versions = create_object_lock_bucket(&mut test_index, "history");
+        let bucket_with_versions = create_object_lock_bucket(&mut test_index, "history", 1);
         let other_account_bucket = test_index.create_bucket("o", 2);
         for n in 0..2 * DELETE_COMMAND_KEYS_MAX + 10 {
             put(&mut test_index, unversioned_bucket, &format!("{n}"), VersionAttributes::default());
@@ -313,8 +306,8 @@ mod tests {
     #[test]
     fn purge_deletes_all_but_locked_versions_and_finishes() {
         let mut test_index = TestIndex::new();
-        let locked_bucket = create_object_lock_bucket(&mut test_index, "a-locked");
-        let unlocked_bucket = create_object_lock_bucket(&mut test_index, "b-free");
+        let locked_bucket = create_object_lock_bucket(&mut test_index, "a-locked", 1);
+        let unlocked_bucket = create_object_lock_bucket(&mut test_index, "b-free", 1);
         let until = Timestamp(test_index.time.0 + 1_000_000);
         let retention = Some(Retention { mode: RetentionMode::Governance, until });
 

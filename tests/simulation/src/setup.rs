@@ -9,7 +9,7 @@ use crate::{
     world::CellSimulation,
 };
 use bulkhead_cell_index::{
-    command::{BucketChange, Command},
+    command::{BucketChange, Command, SetAccount},
     index::RequestMetadata,
     record::Account,
     undo::UndoCommand,
@@ -105,7 +105,7 @@ impl CellSimulation {
             changes: Vec::new(),
         };
 
-        let mut commands = vec![Command::PutAccount { account, record }, Command::PutCredential { key, credential }];
+        let mut commands = vec![SetAccount::new(account, record).into(), Command::PutCredential { key, credential }];
         commands.extend([BUCKET].iter().chain(self.sharing_mode.buckets()).map(create));
         if self.sharing_mode == DataSharingMode::WithUndoLog {
             commands.push(Command::Undo(UndoCommand::SetDays { account, days: Some(1) }));

@@ -7,7 +7,7 @@ use bulkhead_cell_index::{
     identity::{self, AccountConfigChange, AccountConfigRevision, InlinePolicy, ManagedPolicy, PolicyVersion},
     record::{AccountSettingsRecord, BucketId},
 };
-use bulkhead_index_testing::{TestIndex, account};
+use bulkhead_index_testing::{TestIndex, account, put_settings};
 use bulkhead_policy::{Key, Policy, ValueType};
 use cell::Requester::{Anonymous, Root, User};
 
@@ -176,7 +176,7 @@ fn conditions_public_access_block_and_suspension_are_reported() {
     );
 
     let settings = AccountSettingsRecord { is_suspended: true, version: 1, ..AccountSettingsRecord::default() };
-    fixture.test_index.run_ok(Command::PutSettings { account: account(1), settings });
+    fixture.test_index.run_ok(put_settings(1, settings));
     let suspended = || BlockingSetting::SuspendedAccount(account(1));
     let other_account_result =
         fixture.explain(2, Root, ("s3:GetObject", Some("b/k")), &[("aws:SourceIp", "192.0.2.1")]);
@@ -277,20 +277,7 @@ fn every_request_condition_key_reaches_policies() {
             policy_cache: PolicyCache::default(),
         };
 
-        let requester = Arc::new(requester);
-        let request_id = RequestId(0);
-        let deadline = now();
-        let caller = Caller {
-            account: account(1),
-            requester,
-            request_id,
-            routed_account_and_epoch: None,
-            deadline,
-            admission: None,
-            version_origin: None,
-            call: None,
-        };
-
+        let caller = Caller::internal(account(1), requester, RequestId(0), now());
         assert!(evaluate_in_account(&caller, "s3:ListAllMyBuckets", "*").is_allowed(), "{name}");
     }
 }

@@ -63,7 +63,7 @@ pub(super) fn put_account_record(
 }
 
 /// Sets an account's rate limits, unless a newer version is stored: changes may arrive out of order.
-pub(super) fn put_rate_limits(
+pub(crate) fn put_rate_limits(
     transaction: &mut Transaction<'_>,
     account: AccountId,
     limits: &RateLimitsRecord,
@@ -79,7 +79,7 @@ pub(super) fn put_rate_limits(
 
 /// Sets an account's quota, suspension and disabled keys, unless a newer version is stored. Lowering the quota deletes
 /// no data.
-pub(super) fn put_settings_if_newer(
+pub(crate) fn put_settings_if_newer(
     transaction: &mut Transaction<'_>,
     account: AccountId,
     settings: &AccountSettingsRecord,

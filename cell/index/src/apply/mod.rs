@@ -5,7 +5,7 @@
 //! its own file. A command takes effect as a whole or is rejected as a whole. A rejection changes no data. The
 //! rejection itself is recorded, so that a retried request gets the same outcome.
 
-mod accounts;
+pub(crate) mod accounts;
 mod blobs;
 mod bucket_history;
 mod bucket_import;
@@ -56,7 +56,7 @@ pub(crate) mod write;
 
 use super::{
     bookkeeping::StoredFleetId,
-    command::{Command, CommandEnvelope, CommandResponse, Outcome, Rejection},
+    command::{Command, CommandEnvelope, CommandResponse, Outcome, Rejection, SetAccount},
     encryption::AccountKeyCommand,
     format,
     keys::{self, FAMILIES},
@@ -270,10 +270,12 @@ fn apply_command(
 fn execute(transaction: &mut Transaction<'_>, command: Command) -> ApplyResult {
     match command {
         Command::SetAccount(command) => accounts::set_account(transaction, &command),
-        Command::PutAccount { account, record } => accounts::put_account_record(transaction, account, &record),
+        Command::PutAccountV1(command) => {
+            accounts::set_account(transaction, &SetAccount::new(command.account, command.record))
+        }
         Command::DeleteAccount { account } => tombstones::delete_account(transaction, account),
-        Command::PutLimits { account, limits } => accounts::put_rate_limits(transaction, account, &limits),
-        Command::PutSettings { account, settings } => accounts::put_settings_if_newer(transaction, account, &settings),
+        Command::PutLimitsV1(command) => command.apply(transaction),
+        Command::PutSettingsV2(command) => command.apply(transaction),
         Command::PutCredential { key, credential } => accounts::put_credential(transaction, &key, &credential),
         Command::DeleteCredential { key, account } => accounts::delete_credential(transaction, &key, account),
         Command::OpenUploadEpoch { node } => upload_epochs::open(transaction, node),

@@ -37,24 +37,8 @@ pub(super) fn put(
     } = command;
     let versioning = state.mode.versioning;
     let modified_at = transaction.time();
-    let parts = Vec::new();
-    let version = None;
-    let replication_status = None;
-
-    let object = Object {
-        len,
-        etag,
-        modified_at,
-        checksum,
-        headers,
-        layout,
-        parts,
-        version,
-        attributes,
-        encryption,
-        replication_status,
-        manifest,
-    };
+    let object =
+        Object { checksum, headers, attributes, encryption, manifest, ..Object::new(len, etag, modified_at, layout) };
 
     let object = write::run_batch(transaction, (bucket, state), UsageLimit::QuotaAndCapacity, |writer| {
         writer.put(

@@ -16,7 +16,7 @@ use super::{
     encryption::{AccountKeyCommand, DefaultEncryption, EncryptObject, Encryption},
     feed::FeedCommand,
     identity::{AccessKeyLastUse, AccountConfigChange, AccountConfigRevision},
-    legacy::RetiredCommand,
+    legacy::{self, RetiredCommand},
     lifecycle::{LifecycleRule, TransitionMinSize},
     metering::MeteringCommand,
     move_state::MoveCommand,
@@ -74,10 +74,7 @@ impl CommandEnvelope {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Command {
-    PutAccount {
-        account: AccountId,
-        record: Account,
-    },
+    PutAccountV1(legacy::PutAccount),
     DeleteAccount {
         account: AccountId,
     },
@@ -93,8 +90,8 @@ pub enum Command {
     OpenUploadEpoch {
         node: NodeId,
     },
-    /// A placeholder that reserves the variant index which `CreateBucket` had in format 1. The other `V1` variants do
-    /// the same for their commands. See [`crate::legacy`].
+    /// A placeholder that reserves the variant index which `CreateBucket` had in format 1. The other variants of this
+    /// type do the same for their commands. See [`crate::legacy`].
     CreateBucketV1(RetiredCommand),
     /// Deletes the bucket of this name only if it has this id: the name may belong to a newer bucket by now.
     DeleteBucket {
@@ -147,23 +144,13 @@ pub enum Command {
     ExpireGarbage {
         rows: Vec<(Timestamp, BlobId)>,
     },
-    /// Sets an account's rate limits. Changes nothing unless `limits` has a higher version number than the stored
-    /// limits.
-    PutLimits {
-        account: AccountId,
-        limits: RateLimitsRecord,
-    },
+    PutLimitsV1(legacy::PutLimits),
     /// Sets the simulated usage: usage without data, which makes the cell appear full during the certification load
     /// test.
     SetSimulatedUsage {
         simulated_usage: Usage,
     },
-    /// Sets an account's quota, capacity reservation, suspension and disabled access keys. Changes nothing unless
-    /// `settings` has a higher version number than the stored settings.
-    PutSettings {
-        account: AccountId,
-        settings: AccountSettingsRecord,
-    },
+    PutSettingsV2(legacy::PutSettings),
     /// Creates a bucket and applies `changes` to it atomically.
     CreateBucket {
         name: String,
@@ -339,10 +326,32 @@ pub struct SetAccount {
     /// If false, the command is rejected if the account does not exist.
     pub may_create: bool,
     pub record: Account,
+    /// Ignored unless it has a higher version number than the stored limits. The same applies to `settings`.
     pub limits: RateLimitsRecord,
     pub settings: AccountSettingsRecord,
     pub new_key: Option<(AccessKeyId, Credential)>,
     pub deleted_keys: Vec<AccessKeyId>,
+}
+
+impl SetAccount {
+    /// Creates or updates the account's main record, and changes nothing else.
+    pub fn new(account: AccountId, record: Account) -> Self {
+        Self {
+            account,
+            may_create: true,
+            record,
+            limits: RateLimitsRecord::default(),
+            settings: AccountSettingsRecord::default(),
+            new_key: None,
+            deleted_keys: Vec::new(),
+        }
+    }
+}
+
+impl From<SetAccount> for Command {
+    fn from(command: SetAccount) -> Self {
+        Self::SetAccount(Box::new(command))
+    }
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -11,6 +11,7 @@ use crate::{
     command::{BucketChange, Command, CommandEnvelope},
     legacy::{self, first_commands},
     move_state::MoveCommand,
+    queue::command::QueueCommand,
     undo::{UndoCommand, transfer::UndoLogTransfer},
 };
 use bulkhead_model::{AccountId, Epoch, RequestId, Timestamp, upgrade_floor::INDEX_FORMAT_FLOOR};
@@ -25,6 +26,7 @@ fn format_for_command(command: &Command) -> u8 {
             changes.iter().map(format_for_bucket_change).fold(INDEX_FORMAT_FLOOR, u8::max)
         }
         Command::ChangeBucket { change, .. } => format_for_bucket_change(change),
+        Command::Queue(_, QueueCommand::SaveUnsentMessage { message, .. }) => message.version().max(INDEX_FORMAT_FLOOR),
         // The rows of an imported page are encoded in the formats that the source cell wrote.
         Command::Move(
             MoveCommand::Import { page, .. }

@@ -44,7 +44,7 @@ use super::{
     version::{BucketTags, ClientVersionId, DeleteMarker, Version, VersionId},
     website::WebsiteConfig,
 };
-use crate::rewind::Rewind;
+use crate::{legacy, rewind::Rewind};
 use bulkhead_model::tagged_record;
 pub use bulkhead_raft_store::record::{FormatError, Record, decode, encode};
 use bulkhead_raft_store::{fields_added_later, records};
@@ -83,8 +83,8 @@ pub const V14: u8 = 14;
 /// rotation of secrets, and the history of rewritten deduplication packs. From this format on, quotas and capacity
 /// count the bytes actually stored.
 pub const V15: u8 = 15;
-/// Adds the erasure of keys from undo logs, the undo retention of buckets, the permission to read undo logs, and bucket
-/// options.
+/// Adds the erasure of keys from undo logs, the undo retention of buckets, the permission to read undo logs, bucket
+/// options, and tagged events.
 pub const V16: u8 = 16;
 /// The newest format that this build reads.
 pub const NEWEST_FORMAT: u8 = V16;
@@ -191,10 +191,13 @@ impl Record for UserAccessKey {
 
 impl Record for Message {
     const TYPE_NAME: &'static str = "a message";
-    const NEWEST_FORMAT: u8 = V15;
+    const NEWEST_FORMAT: u8 = V16;
 
     fn version(&self) -> u8 {
         let MessageBody::Event(event) = &self.body else { return V14 };
+        if legacy::needs_tagged_form(event) {
+            return V16;
+        }
         let version_id = event.object.as_ref().and_then(|object| object.version);
         if version_id.is_some_and(ClientVersionId::is_foreign) { V15 } else { V14 }
     }
@@ -203,7 +206,7 @@ impl Record for Message {
 impl Record for MessagePlacement {
     const TYPE_NAME: &'static str = "the place of a message";
     const ALLOWS_TRAILING_BYTES: bool = true;
-    const NEWEST_FORMAT: u8 = V15;
+    const NEWEST_FORMAT: u8 = V16;
 }
 
 impl Record for ReplicationConfig {

@@ -5,6 +5,7 @@ use super::{GoldenLines, account, settings};
 use crate::{
     bookkeeping::StoredFleetId,
     command::{Command, CommandEnvelope, Outcome, Rejection},
+    legacy,
     record::AccountSettingsRecord,
 };
 use bulkhead_model::{FleetId, Timestamp, api::control_plane::ResourceAmounts};
@@ -16,7 +17,7 @@ pub(super) fn add_samples(lines: &mut GoldenLines) {
     let settings = AccountSettingsRecord { reserved_capacity, ..settings() };
     lines.add("Settings.reserved", &settings);
 
-    let put_settings = Command::PutSettings { account: account(), settings };
+    let put_settings = Command::PutSettingsV2(legacy::PutSettings { account: account(), settings });
     for (name, command) in [("JoinFleet", Command::JoinFleet { fleet }), ("PutSettings.reserved", put_settings)] {
         lines.add(&format!("Command.{name}"), &CommandEnvelope::new(Timestamp(1), command));
     }

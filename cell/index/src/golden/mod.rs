@@ -14,6 +14,7 @@ use super::{
         ListedPart, Outcome, PutObject, Rejection, WriteCondition,
     },
     format::{FormatError, Record, decode, decode_inline_body, encode, encode_inline_body},
+    legacy,
     record::{
         Account, AccountSettingsRecord, BlobId, Bucket, BucketId, Checksum, ChecksumAlgorithm, ChecksumKind,
         ContentHeaders, Credential, Etag, Layout, Object, OpenUploadEpoch, Part, PartSummary, RateLimitsRecord,
@@ -239,7 +240,7 @@ fn commands() -> Vec<(&'static str, Command)> {
     let name = || "bucket".to_owned();
 
     vec![
-        ("PutAccount", Command::PutAccount { account: account(), record: account_record() }),
+        ("PutAccount", Command::PutAccountV1(legacy::PutAccount { account: account(), record: account_record() })),
         ("DeleteAccount", Command::DeleteAccount { account: account() }),
         ("PutCredential", Command::PutCredential { key: access_key_id(), credential: credential() }),
         ("DeleteCredential", Command::DeleteCredential { key: access_key_id(), account: account() }),
@@ -281,9 +282,9 @@ fn commands() -> Vec<(&'static str, Command)> {
         ),
         ("CloseEpochs", Command::CloseUploadEpochs { epochs: vec![UploadEpoch(3), UploadEpoch(300)] }),
         ("ExpireGarbage", Command::ExpireGarbage { rows: vec![(Timestamp(300), blob())] }),
-        ("PutLimits", Command::PutLimits { account: account(), limits: rate_limits() }),
+        ("PutLimits", Command::PutLimitsV1(legacy::PutLimits { account: account(), limits: rate_limits() })),
         ("SetBallast", Command::SetSimulatedUsage { simulated_usage: Usage { bytes: 300, objects: 7 } }),
-        ("PutSettings", Command::PutSettings { account: account(), settings: settings() }),
+        ("PutSettings", Command::PutSettingsV2(legacy::PutSettings { account: account(), settings: settings() })),
     ]
 }
 

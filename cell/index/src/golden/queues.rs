@@ -108,13 +108,8 @@ fn add_commands(lines: &mut GoldenLines) {
     lines.add("Outcome.AccountHasMessages", &Outcome::Err(Rejection::Queue(QueueRejection::AccountHasMessages)));
 }
 
-#[test]
-fn queues_match_golden_bytes() {
-    let mut lines = GoldenLines(Vec::new());
-    add_queue_and_topic(&mut lines);
-    add_commands(&mut lines);
-
-    let message = Message {
+pub(super) fn message() -> Message {
+    Message {
         placement: MessagePlacement { queue: QueueId(1), visible_at: Timestamp(2), is_received: true },
         id: MESSAGE_ID,
         sent_at: TIME,
@@ -129,8 +124,16 @@ fn queues_match_golden_bytes() {
             is_raw_delivery: true,
         }),
         body: MessageBody::Encrypted(vec![8].into()),
-    };
+    }
+}
 
+#[test]
+fn queues_match_golden_bytes() {
+    let mut lines = GoldenLines(Vec::new());
+    add_queue_and_topic(&mut lines);
+    add_commands(&mut lines);
+
+    let message = message();
     lines.add("Message", &message);
     let queue = QueueRef { name: "q".into(), created_at: TIME };
     let account_key_id = Some(AccountKeyId([1; 8]));

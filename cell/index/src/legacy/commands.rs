@@ -2,12 +2,13 @@
 
 use crate::{
     apply::{
-        ApplyResult, import, moves, replicas, rewind, scheduled_deletions,
+        ApplyResult, accounts, import, moves, replicas, rewind, scheduled_deletions,
         transaction::Transaction,
         write::{LegalHoldPolicy, ObjectRef},
     },
     bookkeeping::BucketState,
     move_state::{ImportPage, MoveCommand},
+    record::{Account, AccountSettingsRecord, RateLimitsRecord},
     rewind::RewindScope,
 };
 use bulkhead_model::{AccountId, Epoch};
@@ -18,6 +19,39 @@ use serde::{Deserialize, Serialize};
 /// A type without values. A variant of this type only reserves its number.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RetiredCommand {}
+
+/// Is applied as [`SetAccount::new`](crate::command::SetAccount::new).
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PutAccount {
+    pub account: AccountId,
+    pub record: Account,
+}
+
+/// Like [`SetAccount`](crate::command::SetAccount), but sets only the rate limits and ignores the account's epoch.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PutLimits {
+    pub account: AccountId,
+    pub limits: RateLimitsRecord,
+}
+
+impl PutLimits {
+    pub(crate) fn apply(self, transaction: &mut Transaction<'_>) -> ApplyResult {
+        accounts::put_rate_limits(transaction, self.account, &self.limits)
+    }
+}
+
+/// Like [`PutLimits`], for the account's settings.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PutSettings {
+    pub account: AccountId,
+    pub settings: AccountSettingsRecord,
+}
+
+impl PutSettings {
+    pub(crate) fn apply(self, transaction: &mut Transaction<'_>) -> ApplyResult {
+        accounts::put_settings_if_newer(transaction, self.account, &self.settings)
+    }
+}
 
 /// Like [`MoveCommand::ChangePresence`], but deletes a copy or a fenced account without a proof.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

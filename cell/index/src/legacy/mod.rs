@@ -11,7 +11,10 @@ pub(crate) mod first_commands;
 mod lifecycle_rules;
 mod user_keys;
 
-pub use commands::{BeginRewind, ChangePresence, ConfirmLifecycleRules, DeleteCopy, Import, Replica, RetiredCommand};
-pub(crate) use events::StoredObjectEvent;
+pub use commands::{
+    BeginRewind, ChangePresence, ConfirmLifecycleRules, DeleteCopy, Import, PutAccount, PutLimits, PutSettings,
+    Replica, RetiredCommand,
+};
+pub(crate) use events::{StoredMessageBody, needs_tagged_form};
 pub(crate) use lifecycle_rules::StoredLifecycleRule;
 pub(crate) use user_keys::StoredUserKey;

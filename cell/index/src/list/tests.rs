@@ -16,23 +16,9 @@ use std::collections::BTreeSet;
 const BUCKET: BucketId = BucketId(7);
 
 fn object(len: u64) -> Object {
-    Object {
-        len,
-        etag: Etag { md5: [1; 16], part_count: None },
-        modified_at: Timestamp(len),
-        checksum: None,
-        headers: ContentHeaders {
-            metadata_entries: vec![("name".into(), "value".into())],
-            ..ContentHeaders::default()
-        },
-        layout: Layout::Inline(BlobId { epoch: UploadEpoch(1), number: len }),
-        parts: Vec::new(),
-        version: None,
-        attributes: VersionAttributes::default(),
-        encryption: None,
-        replication_status: None,
-        manifest: None,
-    }
+    let headers = ContentHeaders { metadata_entries: vec![("name".into(), "value".into())], ..Default::default() };
+    let layout = Layout::Inline(BlobId { epoch: UploadEpoch(1), number: len });
+    Object { headers, ..Object::new(len, Etag { md5: [1; 16], part_count: None }, Timestamp(len), layout) }
 }
 
 fn put<T: format::Record>(row: keys::Row<T>, value: &T) -> Mutation {

@@ -15,7 +15,7 @@ pub mod read;
 pub mod topic;
 pub mod usage;
 
-use crate::{digest::HashSum, notification::BucketEvent, version::Tags};
+use crate::{digest::HashSum, legacy::StoredMessageBody, notification::BucketEvent, version::Tags};
 use bulkhead_model::Timestamp;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -163,6 +163,7 @@ impl std::fmt::Display for MessageId {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(from = "StoredMessageBody", into = "StoredMessageBody")]
 pub enum MessageBody {
     /// A body that was encrypted with the account's key by the node that proposed the command.
     Encrypted(Bytes),

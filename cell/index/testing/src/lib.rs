@@ -12,11 +12,14 @@ pub mod undo;
 use bulkhead_cell_index::{
     apply::IndexStateMachine,
     command::{
-        Command, CommandEnvelope, CommandResponse, CompleteUpload, DeleteObject, ListedPart, Outcome, PutObject,
-        Rejection, WriteCondition,
+        BucketChange, Command, CommandEnvelope, CommandResponse, CompleteUpload, DeleteObject, ListedPart, Outcome,
+        PutObject, Rejection, SetAccount, WriteCondition,
     },
-    format,
-    record::{Account, BlobId, BucketId, ContentHeaders, Etag, Layout, Part, Segment, UploadEpoch, UploadId, Usage},
+    format, legacy,
+    record::{
+        Account, AccountSettingsRecord, BlobId, BucketId, ContentHeaders, Etag, Layout, Part, Segment, UploadEpoch,
+        UploadId, Usage,
+    },
     version::VersionAttributes,
     view::IndexView,
 };
@@ -207,7 +210,12 @@ pub fn build_put(
 
 pub fn put_account(n: u64, epoch: u64) -> Command {
     let record = Account { display_name: format!("a{n}"), email: format!("a{n}@example.com"), epoch: Epoch(epoch) };
-    Command::PutAccount { account: account(n), record }
+    SetAccount::new(account(n), record).into()
+}
+
+/// Uses the superseded command, because a test then does not need the account's main record.
+pub fn put_settings(n: u64, settings: AccountSettingsRecord) -> Command {
+    Command::PutSettingsV2(legacy::PutSettings { account: account(n), settings })
 }
 
 pub fn create_bucket(name: &str, owner: u64, claim: u64) -> Command {
@@ -218,6 +226,19 @@ pub fn create_bucket(name: &str, owner: u64, claim: u64) -> Command {
         location: None,
         changes: Vec::new(),
     }
+}
+
+pub fn create_versioned_bucket(test_index: &mut TestIndex, name: &str, owner: u64) -> BucketId {
+    let bucket = test_index.create_bucket(name, owner);
+    test_index.run_ok(Command::ChangeBucket { bucket, change: BucketChange::Versioning { enabled: true } });
+    bucket
+}
+
+/// Creates a bucket with object lock and no default retention.
+pub fn create_object_lock_bucket(test_index: &mut TestIndex, name: &str, owner: u64) -> BucketId {
+    let bucket = create_versioned_bucket(test_index, name, owner);
+    test_index.run_ok(Command::ChangeBucket { bucket, change: BucketChange::ObjectLock { default_retention: None } });
+    bucket
 }
 
 pub fn delete_bucket(bucket: BucketId, name: &str) -> Command {

@@ -4,7 +4,6 @@ use super::*;
 use bulkhead_cell_index::{
     command::EtagMatch,
     record::{BlobId, ChecksumAlgorithm, Layout, UploadEpoch},
-    version::VersionAttributes,
 };
 
 const NOW: Timestamp = Timestamp(9_000);
@@ -12,19 +11,12 @@ const NOW: Timestamp = Timestamp(9_000);
 fn object(parts: &[(u16, u64)]) -> Object {
     let to_part_summary = |&(number, len): &(u16, u64)| PartSummary { number, len, checksum: Some(vec![number as u8]) };
     let algorithm = ChecksumAlgorithm::Crc32;
+    let len = if parts.is_empty() { 100 } else { parts.iter().map(|(_, len)| len).sum() };
+    let layout = Layout::Inline(BlobId { epoch: UploadEpoch(1), number: 1 });
     Object {
-        len: if parts.is_empty() { 100 } else { parts.iter().map(|(_, len)| len).sum() },
-        etag: Etag { md5: [1; 16], part_count: None },
-        modified_at: Timestamp(5_000),
         checksum: Some(Checksum { algorithm, kind: ChecksumKind::Composite, value: vec![0] }),
-        headers: ContentHeaders::default(),
-        layout: Layout::Inline(BlobId { epoch: UploadEpoch(1), number: 1 }),
         parts: parts.iter().map(to_part_summary).collect(),
-        version: None,
-        attributes: VersionAttributes::default(),
-        encryption: None,
-        replication_status: None,
-        manifest: None,
+        ..Object::new(len, Etag { md5: [1; 16], part_count: None }, Timestamp(5_000), layout)
     }
 }
 

@@ -3,10 +3,11 @@
 use super::put_inline;
 use bulkhead_cell_index::{
     command::{CapacityDimension, Command, CommandEnvelope, Rejection, SetAccount},
+    legacy,
     record::{Account, AccountSettingsRecord, Credential, RateLimitsRecord},
 };
 use bulkhead_cell_limits::ACCESS_KEYS_PER_ACCOUNT_MAX;
-use bulkhead_index_testing::{TestIndex, account, create_bucket, delete_bucket, put_account};
+use bulkhead_index_testing::{TestIndex, account, create_bucket, delete_bucket, put_account, put_settings};
 use bulkhead_model::{
     AccessKeyId, AccountLimits, Epoch,
     api::control_plane::{Quota, ResourceAmounts},
@@ -122,7 +123,10 @@ fn limits_require_account_and_latest_version_wins() {
     let mut test_index = TestIndex::new();
     let put_limits = |account_number: u64, version: u64, write_requests: u64| {
         let limits = AccountLimits { write_requests: Some(write_requests), ..AccountLimits::default() };
-        Command::PutLimits { account: account(account_number), limits: RateLimitsRecord { limits, version } }
+        Command::PutLimitsV1(legacy::PutLimits {
+            account: account(account_number),
+            limits: RateLimitsRecord { limits, version },
+        })
     };
 
     let write_limit = |test_index: &TestIndex| {
@@ -137,10 +141,6 @@ fn limits_require_account_and_latest_version_wins() {
     test_index.run_ok(Command::DeleteAccount { account: account(1) });
     assert_eq!(test_index.run_rejected(put_limits(1, 3, 70)), Rejection::NoSuchAccount);
     assert_eq!(write_limit(&test_index), None);
-}
-
-fn put_settings(account_number: u64, settings: AccountSettingsRecord) -> Command {
-    Command::PutSettings { account: account(account_number), settings }
 }
 
 #[test]

@@ -24,7 +24,7 @@ use bulkhead_cell_index::{
 };
 use bulkhead_cell_limits::notifications::{LISTENER_LEASE_DURATION, LISTENERS_PER_ACCOUNT_MAX};
 use bulkhead_index_testing::{
-    START_TIME, TestIndex, account, delete_bucket, delete_objects,
+    START_TIME, TestIndex, account, delete_bucket, delete_objects, put_settings,
     undo::{advance_time, run_rewind, whole_account_scope, with_undo_log},
 };
 use bulkhead_model::{Epoch, blueprint::Capacity};
@@ -243,10 +243,8 @@ fn listeners_are_bounded_and_expire_with_their_leases() {
 fn lagging_listener_loses_lease_before_quota_is_exhausted() {
     let mut test_index = TestIndex::new();
     let bucket = test_index.create_bucket("one", 1);
-    test_index.run_ok(Command::PutSettings {
-        account: account(1),
-        settings: AccountSettingsRecord { version: 1, bytes_max: Some(20_000), ..AccountSettingsRecord::default() },
-    });
+    let settings = AccountSettingsRecord { version: 1, bytes_max: Some(20_000), ..AccountSettingsRecord::default() };
+    test_index.run_ok(put_settings(1, settings));
 
     test_index.run_ok(listener_command(0, ListenerCommand::Open(bucket, all_events_filter())));
     put_inline(&mut test_index, bucket, &"k".repeat(1_000), 1, 5);

@@ -13,7 +13,7 @@ use bulkhead_cell_index::{
     encryption::{AccountKeyCommand, encrypted_size},
     feed::RowChange,
     identity::{AccountConfigChange, AccountConfigRevision, Identity, IdentityKind, InlinePolicy, UserAccessKey},
-    keys,
+    keys, legacy,
     move_state::{ImportPage, MoveCommand},
     record::{AccountSettingsRecord, RateLimitsRecord},
     version::{Retention, RetentionMode, VersionAttributes, Versioning},
@@ -24,7 +24,7 @@ use bulkhead_cell_ops::encryption::{
     blocks::{BlobCipher, ChunkPosition},
 };
 use bulkhead_index_testing::{
-    MIB, START_TIME, TestIndex, account, consistency, create_upload, delete_objects, upload_id,
+    MIB, START_TIME, TestIndex, account, consistency, create_upload, delete_objects, put_settings, upload_id,
 };
 use bulkhead_model::{AccessKeyId, Epoch, Timestamp};
 use bulkhead_raft_store::StateColumnFamily;
@@ -170,10 +170,10 @@ fn populate_account(test_index: &mut TestIndex) {
         changes,
     });
     let limits = RateLimitsRecord { version: 3, ..RateLimitsRecord::default() };
-    test_index.run_ok(Command::PutLimits { account: account(1), limits });
+    test_index.run_ok(Command::PutLimitsV1(legacy::PutLimits { account: account(1), limits }));
 
     let settings = AccountSettingsRecord { buckets_max: Some(20), version: 4, ..AccountSettingsRecord::default() };
-    test_index.run_ok(Command::PutSettings { account: account(1), settings });
+    test_index.run_ok(put_settings(1, settings));
     test_index.create_bucket("empty", 1);
 
     let unversioned_bucket = test_index.create_bucket("plain", 1);

@@ -37,27 +37,16 @@ mod versions;
 mod versions_model;
 
 use bulkhead_cell_index::{
-    command::{BucketChange, Command, CommandResponse},
+    command::{Command, CommandResponse},
     move_state::MoveCommand,
     record::BucketId,
 };
-use bulkhead_index_testing::{TestIndex, consistency::assert_consistent};
+use bulkhead_index_testing::{
+    TestIndex, consistency::assert_consistent, create_object_lock_bucket, create_versioned_bucket,
+};
 
 fn bucket_id(test_index: &TestIndex, name: &str) -> BucketId {
     test_index.view().bucket(name).expect("in-memory read").expect("it exists").id
-}
-
-fn create_versioned_bucket(test_index: &mut TestIndex, name: &str, owner: u64) -> BucketId {
-    let bucket = test_index.create_bucket(name, owner);
-    test_index.run_ok(Command::ChangeBucket { bucket, change: BucketChange::Versioning { enabled: true } });
-    bucket
-}
-
-/// Creates a bucket with object lock and no default retention.
-fn create_object_lock_bucket(test_index: &mut TestIndex, name: &str, owner: u64) -> BucketId {
-    let bucket = create_versioned_bucket(test_index, name, owner);
-    test_index.run_ok(Command::ChangeBucket { bucket, change: BucketChange::ObjectLock { default_retention: None } });
-    bucket
 }
 
 /// Stores an object whose body is inline.

@@ -17,7 +17,7 @@ use bulkhead_cell_index::{
     record::AccountSettingsRecord,
     rewind::RewindCommand,
 };
-use bulkhead_index_testing::{START_TIME, TestIndex, account};
+use bulkhead_index_testing::{START_TIME, TestIndex, account, put_settings};
 use bulkhead_model::{ClaimId, Epoch, Timestamp, blueprint::Capacity};
 use bulkhead_raft_store::{Mutation, record::encode};
 use bulkhead_transfer::{PresenceCommand, call::PresenceCommandParams};
@@ -244,7 +244,7 @@ fn message_sent_before_index_time_is_set_gets_full_retention() {
 fn send_at_quota_is_rejected_until_purged_messages_are_cleaned_up() {
     let mut test_index = index_with_queues();
     let settings = AccountSettingsRecord { bytes_max: Some(1_000), version: 1, ..AccountSettingsRecord::default() };
-    test_index.run_ok(Command::PutSettings { account: account(1), settings });
+    test_index.run_ok(put_settings(1, settings));
     test_index.run_ok(send_command(1, Some(900)));
     assert!(matches!(
         test_index.run_rejected(send_command(2, None)),

@@ -31,27 +31,8 @@ impl DestinationBucket {
     fn receive_replica(&mut self, attributes: VersionAttributes) -> VersionAttributes {
         let PutObject { len, etag, headers, layout, body, .. } =
             self.test_index.build_inline_put(self.bucket, "k", 1, 5);
-        let modified_at = START_TIME;
         let version = Some(Version { id: VersionId::new(START_TIME, 1), name: Default::default() });
-        let checksum = None;
-        let parts = Vec::new();
-        let encryption = None;
-        let replication_status = None;
-
-        let object = Object {
-            len,
-            etag,
-            modified_at,
-            checksum,
-            headers,
-            layout,
-            parts,
-            version,
-            attributes,
-            encryption,
-            replication_status,
-            manifest: None,
-        };
+        let object = Object { headers, version, attributes, ..Object::new(len, etag, START_TIME, layout) };
 
         let object = format::encode(&object).into();
         let version = if self.uses_legacy_command {

@@ -93,26 +93,8 @@ fn replicas_are_ordered_by_id_and_deduplicated() {
             let PutObject { len, etag, headers, layout, body, .. } = test_index.build_inline_put(bucket, "a", 1, 5);
             let version = Some(Version { id: version_id(number), name: Default::default() });
             let modified_at = version_id(number).written_at();
-            let checksum = None;
-            let parts = Vec::new();
-            let attributes = VersionAttributes::default();
-            let encryption = None;
             let replication_status = Some(ReplicationStatus::Pending);
-
-            let object = Object {
-                len,
-                etag,
-                modified_at,
-                checksum,
-                headers,
-                layout,
-                parts,
-                version,
-                attributes,
-                encryption,
-                replication_status,
-                manifest: None,
-            };
+            let object = Object { headers, version, replication_status, ..Object::new(len, etag, modified_at, layout) };
 
             let version = if number == 2 {
                 IncomingVersion::DeleteMarker(version_id(2))

@@ -27,7 +27,7 @@ use bulkhead_cell_index::{
     version_lookup::{self, StoredVersion},
 };
 use bulkhead_cell_transfer::unsent_writes::search;
-use bulkhead_index_testing::{START_TIME, TestIndex, account, consistency, delete_objects, etag};
+use bulkhead_index_testing::{START_TIME, TestIndex, account, consistency, delete_objects, etag, put_settings};
 use bulkhead_model::{Epoch, Timestamp};
 use bulkhead_transfer::{PresenceCommand, call, unsent_writes::SearchCursor};
 use std::time::Duration;
@@ -175,7 +175,7 @@ fn merge_keeps_version_order_and_locks_and_ignores_quota() {
     let newer_version = write(&mut serving, bucket, "both", 2);
     let unlocked_version = write(&mut serving, bucket, "weak", 3);
     let settings = AccountSettingsRecord { bytes_max: Some(1), version: 1, ..AccountSettingsRecord::default() };
-    serving.run_ok(Command::PutSettings { account: account(1), settings });
+    serving.run_ok(put_settings(1, settings));
 
     let locked_unsent_version =
         Object { attributes: VersionAttributes { tags: Vec::new(), ..attributes.clone() }, ..unlocked_version.clone() };

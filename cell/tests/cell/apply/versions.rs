@@ -15,7 +15,9 @@ use bulkhead_cell_index::{
     },
     version_lookup::StoredVersion,
 };
-use bulkhead_index_testing::{START_TIME, TestIndex, account, consistency, delete_bucket, delete_objects, etag, usage};
+use bulkhead_index_testing::{
+    START_TIME, TestIndex, consistency, delete_bucket, delete_objects, etag, put_settings, usage,
+};
 use bulkhead_model::Timestamp;
 
 const DAY_MS: u64 = 24 * 60 * 60 * 1000;
@@ -232,7 +234,7 @@ fn one_command_deletes_all_versions_in_any_order() {
 fn account_at_quota_can_delete_but_not_add_markers_for_absent_keys() {
     let (mut test_index, bucket) = index_with_versioned_bucket();
     let settings = AccountSettingsRecord { objects_max: Some(1), version: 1, ..AccountSettingsRecord::default() };
-    test_index.run_ok(Command::PutSettings { account: account(1), settings });
+    test_index.run_ok(put_settings(1, settings));
     put(&mut test_index, bucket, "k", 1);
     assert!(run_delete(&mut test_index, delete_objects(bucket, &["k"])).is_ok());
 

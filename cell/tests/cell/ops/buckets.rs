@@ -2,7 +2,7 @@
 
 use super::harness::{TestCell, delete_request, get_request, test_data};
 use bulkhead_cell_index::{
-    command::{BucketChange, Command, Rejection},
+    command::{BucketChange, Rejection},
     index::RequestMetadata,
     record::AccountSettingsRecord,
 };
@@ -10,7 +10,7 @@ use bulkhead_cell_ops::{
     OpError, bucket_quota, change_bucket, create_bucket, delete_bucket, delete_object, head_bucket, head_object,
     list_buckets,
 };
-use bulkhead_index_testing::{self as testing, account};
+use bulkhead_index_testing::{self as testing, account, put_settings};
 use bulkhead_model::api::usage::BucketQuota;
 use bulkhead_s3::Call;
 
@@ -112,7 +112,7 @@ async fn rejected_bucket_creation_releases_name_immediately() {
     let cell = TestCell::start().await;
     let settings = AccountSettingsRecord { buckets_max: Some(1), version: 1, ..AccountSettingsRecord::default() };
 
-    let command = Command::PutSettings { account: account(1), settings };
+    let command = put_settings(1, settings);
     let result = cell.node(0).index.execute(RequestMetadata::default(), command, cell.root_caller(1).deadline).await;
     result.expect("executed").expect("the account is here");
     cell.create_bucket("first").await;
@@ -156,7 +156,7 @@ async fn suspended_account_denies_callers_allowed_by_policy() {
     assert!(read().await.is_ok(), "the policy allows it");
 
     let settings = AccountSettingsRecord { is_suspended: true, version: 1, ..AccountSettingsRecord::default() };
-    let command = Command::PutSettings { account: account(1), settings };
+    let command = put_settings(1, settings);
     let result = cell.node(0).index.execute(RequestMetadata::default(), command, cell.root_caller(1).deadline).await;
     result.expect("executed").expect("the account is here");
     assert!(matches!(read().await, Err(OpError::AccessDenied(_))));

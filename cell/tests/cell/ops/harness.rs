@@ -13,7 +13,7 @@ use bulkhead_cell_chunks::{
 };
 use bulkhead_cell_index::{
     apply::IndexStateMachine,
-    command::{Command, DeleteObject, EtagMatch, WriteCondition},
+    command::{DeleteObject, EtagMatch, SetAccount, WriteCondition},
     format::NEWEST_FORMAT,
     index::{IndexHandle, RequestMetadata},
     record::Account,
@@ -209,7 +209,7 @@ impl TestCell {
     async fn create_account(&self, account: AccountId) {
         let record =
             Account { display_name: format!("{account}"), email: format!("{account}@example.org"), epoch: Epoch(1) };
-        let command = Command::PutAccount { account, record };
+        let command = SetAccount::new(account, record).into();
         let deadline = self.env.clock.now() + TIMEOUT;
         let outcome = self.node(0).index.execute(RequestMetadata::default(), command, deadline).await;
         outcome.expect("executed").expect("a new account");
