@@ -248,8 +248,8 @@ mod tests {
     #[test]
     fn expelled_index_summary_keeps_its_released_json() {
         let json = serde_json::json!({ "accounts": [], "copies": [], "last_change": 5 });
-        let summary: ExpelledIndexSummary = serde_json::from_value(json.clone()).unwrap();
-        assert_eq!(serde_json::to_value(summary).unwrap(), json);
+        let summary: ExpelledIndexSummary = serde_json::from_value(json.clone()).expect("valid");
+        assert_eq!(serde_json::to_value(summary).expect("valid"), json);
     }
 
     #[test]
