@@ -39,6 +39,19 @@ async fn exhaust_account_share(gate: &AdmissionGate, account: u64) -> Vec<Admiss
     permits
 }
 
+/// Queues requests of account 1 until its queue is full, and checks that the next request is rejected.
+async fn fill_account_queue(gate: &AdmissionGate) -> impl Future + Unpin {
+    let admit = || Box::pin(gate.admit(new_request(gate, 1, 4)));
+    let mut queued_requests = join_all((0..ACCOUNT_QUEUED_REQUESTS_MAX).map(|_| admit()).collect::<Vec<_>>());
+    assert!(poll!(&mut queued_requests).is_pending());
+    assert_eq!(admit().now_or_never().and_then(Result::err), Some(AdmissionError::QueueFull));
+    queued_requests
+}
+
+async fn admit_request(gate: &AdmissionGate, cost: u64) -> Arc<AdmittedRequest> {
+    AdmittedRequest::admit(gate, new_request(gate, 1, cost)).await.expect("the gate has capacity")
+}
+
 #[tokio::test(start_paused = true)]
 async fn admitted_request_holds_its_cost_until_dropped() {
     let gate = new_gate();
@@ -118,14 +131,7 @@ async fn request_past_max_wait_or_deadline_is_rejected_and_counted() {
 async fn full_queue_rejects_immediately() {
     let gate = new_gate();
     let permits = exhaust_account_share(&gate, 1).await;
-    let queued_requests: Vec<_> =
-        (0..ACCOUNT_QUEUED_REQUESTS_MAX).map(|_| Box::pin(gate.admit(new_request(&gate, 1, 4)))).collect();
-    let mut queued_requests = join_all(queued_requests);
-    assert!(poll!(&mut queued_requests).is_pending());
-    assert_eq!(
-        gate.admit(new_request(&gate, 1, 4)).now_or_never().and_then(Result::err),
-        Some(AdmissionError::QueueFull)
-    );
+    let queued_requests = fill_account_queue(&gate).await;
 
     assert!(
         gate.admit(new_request(&gate, 2, 4)).now_or_never().is_some_and(|result| result.is_ok()),
@@ -157,14 +163,7 @@ async fn full_queue_rejects_immediately() {
 async fn retry_with_unknown_outcome_bypasses_full_queue() {
     let gate = new_gate();
     let mut permits = exhaust_account_share(&gate, 1).await;
-    let queued_requests: Vec<_> =
-        (0..ACCOUNT_QUEUED_REQUESTS_MAX).map(|_| Box::pin(gate.admit(new_request(&gate, 1, 4)))).collect();
-    let mut queued_requests = join_all(queued_requests);
-    assert!(poll!(&mut queued_requests).is_pending());
-    assert_eq!(
-        gate.admit(new_request(&gate, 1, 4)).now_or_never().and_then(Result::err),
-        Some(AdmissionError::QueueFull)
-    );
+    let mut queued_requests = fill_account_queue(&gate).await;
 
     let mut retry =
         Box::pin(gate.admit(AdmissionRequest { priority: Priority::EarlyStage, ..new_request(&gate, 1, 4) }));
@@ -194,8 +193,7 @@ async fn units_granted_to_cancelled_request_pass_to_next_waiter() {
 #[tokio::test(start_paused = true)]
 async fn slow_client_holds_no_units() {
     let gate = new_gate();
-    let admitted_request =
-        AdmittedRequest::admit(&gate, new_request(&gate, 1, 10)).await.expect("the gate has capacity");
+    let admitted_request = admit_request(&gate, 10).await;
     assert_eq!(gate.load().units_in_use, 10);
 
     let slow_body = async {
@@ -217,11 +215,9 @@ async fn slow_client_holds_no_units() {
 #[tokio::test(start_paused = true)]
 async fn fast_client_runs_first_stage_without_queueing_again() {
     let gate = new_gate();
-    let admit =
-        async |cost| AdmittedRequest::admit(&gate, new_request(&gate, 1, cost)).await.expect("the gate has capacity");
-    let request_with_enough_units = admit(16).await;
-    let request_with_too_few_units = admit(4).await;
-    let request_without_permit = admit(16).await;
+    let request_with_enough_units = admit_request(&gate, 16).await;
+    let request_with_too_few_units = admit_request(&gate, 4).await;
+    let request_without_permit = admit_request(&gate, 16).await;
     request_without_permit.release_permit();
 
     let _other_permits = (exhaust_account_share(&gate, 1).await, exhaust_account_share(&gate, 2).await);
@@ -251,9 +247,8 @@ async fn fast_client_runs_first_stage_without_queueing_again() {
 #[tokio::test(start_paused = true)]
 async fn fast_client_does_not_lose_its_units_to_queued_stage() {
     let gate = new_gate();
-    let admit = async || AdmittedRequest::admit(&gate, new_request(&gate, 1, 16)).await.expect("the gate has capacity");
-    let fast_request = admit().await;
-    let request_without_permit = admit().await;
+    let fast_request = admit_request(&gate, 16).await;
+    let request_without_permit = admit_request(&gate, 16).await;
     request_without_permit.release_permit();
 
     let _other_permits = (exhaust_account_share(&gate, 1).await, exhaust_account_share(&gate, 2).await);
@@ -265,8 +260,7 @@ async fn fast_client_does_not_lose_its_units_to_queued_stage() {
 #[tokio::test(start_paused = true)]
 async fn request_holds_only_the_cost_of_its_current_stage() {
     let gate = new_gate();
-    let admitted_request =
-        AdmittedRequest::admit(&gate, new_request(&gate, 1, 4)).await.expect("the gate has capacity");
+    let admitted_request = admit_request(&gate, 4).await;
     let stage_permit =
         admitted_request.admit_stage(Cost::from_units(STAGE_UNITS_MAX - 1)).await.expect("the gate has capacity");
     assert_eq!(gate.load().units_in_use, STAGE_UNITS_MAX - 1);
@@ -278,8 +272,7 @@ async fn request_holds_only_the_cost_of_its_current_stage() {
 async fn latency_of_failed_request_is_not_sampled() {
     let gate = new_gate();
     for succeeded in [false, true] {
-        let admitted_request =
-            AdmittedRequest::admit(&gate, new_request(&gate, 1, 4)).await.expect("the gate has capacity");
+        let admitted_request = admit_request(&gate, 4).await;
         admitted_request.finish(succeeded);
         let was_sampled = !gate.0.state.lock().concurrency_limit.has_no_samples();
         assert_eq!((gate.load().units_in_use, was_sampled), (0, succeeded));

@@ -73,6 +73,13 @@ async fn serve(env: &Env, store: ChunkStore) -> SocketAddr {
     listen(env, routes(store, env.clock.clone(), Arc::new([token("p")]))).await
 }
 
+async fn start_peer() -> (Env, ChunkStore, Member) {
+    let env = Env::system();
+    let store = open_store(1).await;
+    let peer = member(1, serve(&env, store.clone()).await);
+    (env, store, peer)
+}
+
 #[tokio::test]
 async fn three_node_cell_stores_and_serves_chunks_over_sockets() {
     let env = Env::system();
@@ -100,9 +107,8 @@ async fn three_node_cell_stores_and_serves_chunks_over_sockets() {
 
 #[tokio::test]
 async fn peer_verifies_only_chunks_that_it_has() {
-    let env = Env::system();
+    let (_env, _store, peer) = start_peer().await;
     let client = peer_client("p");
-    let peer = member(1, serve(&env, open_store(1).await).await);
     assert_eq!(client.verify(&peer, CHUNK_ID, IoClass::Background, deadline()).await, Err(ReplicaReadError::Missing));
     client.put(&peer, &chunk(), IoClass::Background, deadline()).await.expect("stored");
     assert_eq!(client.verify(&peer, CHUNK_ID, IoClass::Background, deadline()).await, Ok(()));
@@ -112,10 +118,8 @@ async fn peer_verifies_only_chunks_that_it_has() {
 
 #[tokio::test]
 async fn only_background_calls_are_throttled_by_the_peer() {
-    let env = Env::system();
-    let store = open_store(1).await;
+    let (env, store, peer) = start_peer().await;
     let client = peer_client("p");
-    let peer = member(1, serve(&env, store.clone()).await);
     store.local_store().put(chunk(), deadline()).await.expect("stored");
 
     let disks = store.local_store().disks();
@@ -134,9 +138,7 @@ async fn only_background_calls_are_throttled_by_the_peer() {
 
 #[tokio::test]
 async fn caller_with_wrong_bearer_token_is_rejected() {
-    let env = Env::system();
-    let store = open_store(1).await;
-    let peer = member(1, serve(&env, store.clone()).await);
+    let (_env, store, peer) = start_peer().await;
     let put_result = peer_client("x").put(&peer, &chunk(), IoClass::Foreground, deadline()).await;
     assert!(
         matches!(&put_result, Err(ReplicaWriteError::Protocol(reason)) if reason.starts_with("401")),
@@ -162,9 +164,7 @@ async fn raw_put(peer_address: SocketAddr, headers: HeaderMap, body: Bytes) -> S
 
 #[tokio::test]
 async fn bytes_corrupted_in_transit_are_rejected_and_not_stored() {
-    let env = Env::system();
-    let store = open_store(1).await;
-    let peer_address = serve(&env, store.clone()).await;
+    let (_env, store, Member { peer_address, .. }) = start_peer().await;
     let mut headers = HeaderMap::new();
     headers.insert(headers::ACCOUNT, account().to_string().parse().expect("digits"));
     headers.insert(messages::CRCS_HEADER, messages::crcs_header(chunk().payload.crcs()));
@@ -180,9 +180,7 @@ async fn bytes_corrupted_in_transit_are_rejected_and_not_stored() {
 
 #[tokio::test]
 async fn put_with_missing_headers_or_oversized_body_is_rejected() {
-    let env = Env::system();
-    let store = open_store(1).await;
-    let peer_address = serve(&env, store.clone()).await;
+    let (_env, store, Member { peer_address, .. }) = start_peer().await;
     assert_eq!(raw_put(peer_address, HeaderMap::new(), data()).await, StatusCode::BAD_REQUEST);
 
     let oversized_payload = Payload::with_crcs(vec![0; store.local_store().chunk_bytes_max() as usize + 1].into());
@@ -195,9 +193,7 @@ async fn put_with_missing_headers_or_oversized_body_is_rejected() {
 
 #[tokio::test]
 async fn peer_errors_reach_the_client_unchanged() {
-    let env = Env::system();
-    let store = open_store(1).await;
-    let peer = member(1, serve(&env, store.clone()).await);
+    let (_env, _store, peer) = start_peer().await;
     assert_eq!(
         peer_client("p").get(&peer, CHUNK_ID, 0..1, IoClass::Foreground, deadline()).await,
         Err(ReplicaReadError::Missing)

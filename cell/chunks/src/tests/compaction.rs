@@ -79,12 +79,7 @@ pub async fn compact_all(store: &LocalStore, reference_checker: &FakeReferenceCh
 }
 
 async fn assert_readable(store: &LocalStore, numbers: impl IntoIterator<Item = u64>, failure_context: &str) {
-    for number in numbers {
-        assert!(
-            read_chunk(store, number, CHUNK_LEN).await == Ok(chunk_data(number, CHUNK_LEN)),
-            "chunk {number} {failure_context}"
-        );
-    }
+    assert_intact(store, numbers, CHUNK_LEN, failure_context).await;
 }
 
 fn every_tenth(numbers: Range<u64>) -> impl Iterator<Item = u64> {
@@ -93,8 +88,7 @@ fn every_tenth(numbers: Range<u64>) -> impl Iterator<Item = u64> {
 
 #[tokio::test]
 async fn compaction_reclaims_freed_space_and_keeps_live_chunks() {
-    let disk = new_disk(5);
-    let store = store_with_chunks(&disk, 0..60).await;
+    let (disk, store) = new_store_with_chunks(5, 0..60, CHUNK_LEN).await;
     let free_bytes = || store.stats().free_bytes.expect("known");
     let free_bytes_before = free_bytes();
     free_chunks(&store, (0..60).filter(|number| number % 10 != 0));
@@ -125,8 +119,7 @@ async fn compaction_reclaims_freed_space_and_keeps_live_chunks() {
 async fn power_failure_at_any_compaction_step_loses_no_live_chunk() {
     let live_chunks = || (0..20).step_by(4);
     for failing_operation_index in 0.. {
-        let disk = new_disk(failing_operation_index);
-        let store = store_with_chunks(&disk, 0..20).await;
+        let (disk, store) = new_store_with_chunks(failing_operation_index, 0..20, CHUNK_LEN).await;
         free_chunks(&store, (0..20).filter(|number| number % 4 != 0));
         disk.schedule_fault(DiskFault::PowerLoss(failing_operation_index));
         for _ in 0..8 {
@@ -161,8 +154,7 @@ async fn power_failure_at_any_compaction_step_loses_no_live_chunk() {
 #[tokio::test]
 async fn copy_that_fails_verification_does_not_replace_the_original() {
     for seed in 0..10 {
-        let disk = new_disk(seed);
-        let store = store_with_chunks(&disk, 0..6).await;
+        let (disk, store) = new_store_with_chunks(seed, 0..6, CHUNK_LEN).await;
         free_chunks(&store, 1..5);
 
         // Corrupt the next write, which is compaction's copy of the only live chunk in the extent.
@@ -179,8 +171,7 @@ async fn copy_that_fails_verification_does_not_replace_the_original() {
 
 #[tokio::test]
 async fn chunk_freed_during_its_copy_stays_freed() {
-    let disk = new_disk(0);
-    let store = store_with_chunks(&disk, 0..6).await;
+    let (_disk, store) = new_store_with_chunks(0, 0..6, CHUNK_LEN).await;
     let from = store.first_disk().components.chunk_index.get(chunk_id(0)).expect("the chunk is indexed");
     let to = store.first_disk().components.chunk_index.get(chunk_id(5)).expect("the chunk is indexed");
     free_chunks(&store, [0]);
@@ -191,8 +182,7 @@ async fn chunk_freed_during_its_copy_stays_freed() {
 #[tokio::test]
 async fn extent_with_damaged_chunk_is_kept_until_it_is_replaced_or_freed() {
     for is_replaced in [true, false] {
-        let disk = new_disk(0);
-        let store = store_with_chunks(&disk, 0..6).await;
+        let (disk, store) = new_store_with_chunks(0, 0..6, CHUNK_LEN).await;
         free_chunks(&store, 1..5);
         disk.flip_bit(&ExtentId(0).to_string(), 8 * 10_000);
 
@@ -222,8 +212,7 @@ async fn extent_with_damaged_chunk_is_kept_until_it_is_replaced_or_freed() {
 
 #[tokio::test]
 async fn chunk_freed_by_mistake_is_restored_from_trash() {
-    let disk = new_disk(0);
-    let store = store_with_chunks(&disk, 0..6).await;
+    let (disk, store) = new_store_with_chunks(0, 0..6, CHUNK_LEN).await;
     free_chunks(&store, 0..5);
     assert_eq!(store.compact_once(UNLIMITED_BUDGET).await.outcome, CompactionOutcome::Trashed(ExtentId(0)));
     assert_eq!(read_chunk(&store, 3, CHUNK_LEN).await, Err(ReplicaReadError::Missing));
@@ -265,8 +254,7 @@ async fn trash_is_not_emptied_while_references_cannot_be_checked() {
 
 #[tokio::test]
 async fn restart_restores_trashed_extents_and_prefers_newer_copies() {
-    let disk = new_disk(0);
-    let store = store_with_chunks(&disk, 0..6).await;
+    let (disk, store) = new_store_with_chunks(0, 0..6, CHUNK_LEN).await;
     free_chunks(&store, 1..5);
     assert_eq!(store.compact_once(UNLIMITED_BUDGET).await.outcome, CompactionOutcome::Trashed(ExtentId(0)));
     drop(store);
@@ -289,8 +277,7 @@ async fn restart_restores_trashed_extents_and_prefers_newer_copies() {
 async fn restart_finishes_the_removal_of_an_extent() {
     let mut reappeared_count = 0;
     for seed in 0..16 {
-        let disk = new_disk(seed);
-        let store = store_with_chunks(&disk, 0..6).await;
+        let (disk, store) = new_store_with_chunks(seed, 0..6, CHUNK_LEN).await;
         free_chunks(&store, 0..5);
         compact_all(&store, &FakeReferenceChecker::new([5])).await;
         drop(store);
@@ -361,8 +348,7 @@ async fn exhausted_reserve_stops_copying_but_dead_extents_still_go_to_trash() {
 
 #[tokio::test]
 async fn mostly_dead_open_extent_is_reclaimed() {
-    let disk = new_disk(0);
-    let store = store_with_chunks(&disk, 0..3).await;
+    let (_disk, store) = new_store_with_chunks(0, 0..3, CHUNK_LEN).await;
     free_chunks(&store, 0..2);
     assert_eq!(store.compact_once(UNLIMITED_BUDGET).await.outcome, CompactionOutcome::Sealed(ExtentId(0)));
     assert_eq!(store.compact_once(UNLIMITED_BUDGET).await.outcome, CompactionOutcome::Trashed(ExtentId(0)));
@@ -371,8 +357,7 @@ async fn mostly_dead_open_extent_is_reclaimed() {
 
 #[tokio::test]
 async fn preallocated_space_of_failed_extent_is_reclaimed() {
-    let disk = new_disk(0);
-    let store = store_with_chunks(&disk, 0..2).await;
+    let (disk, store) = new_store_with_chunks(0, 0..2, CHUNK_LEN).await;
     disk.schedule_fault(DiskFault::SyncError(0));
     store.put(chunk(2, CHUNK_LEN), deadline()).await.expect_err("the sync failed");
 
@@ -387,8 +372,7 @@ async fn preallocated_space_of_failed_extent_is_reclaimed() {
 #[tokio::test]
 async fn failed_directory_operation_loses_no_chunk() {
     for failing_operation_index in 0..3 {
-        let disk = new_disk(0);
-        let store = store_with_chunks(&disk, 0..6).await;
+        let (disk, store) = new_store_with_chunks(0, 0..6, CHUNK_LEN).await;
         free_chunks(&store, 1..5);
         disk.schedule_fault(DiskFault::DirectoryError(failing_operation_index));
         for _ in 0..3 {
@@ -422,8 +406,7 @@ async fn budget_limits_bytes_and_rate_of_one_call() {
 
 #[tokio::test]
 async fn extent_stats_match_a_recount() {
-    let disk = new_disk(9);
-    let store = store_with_chunks(&disk, 0..23).await;
+    let (disk, store) = new_store_with_chunks(9, 0..23, CHUNK_LEN).await;
     free_chunks(&store, (0..23).filter(|number| number % 3 != 0));
     disk.flip_bit(&ExtentId(1).to_string(), 8 * 300_000);
     for number in 0..23 {

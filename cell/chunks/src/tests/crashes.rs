@@ -15,25 +15,16 @@ use std::io::IoSlice;
 #[tokio::test]
 async fn acknowledged_chunks_survive_a_crash() {
     for seed in 0..20 {
-        let disk = new_disk(seed);
-        let store = open_store(&disk).await;
-        put_all(&store, 0..12, 150_000).await;
+        let (disk, _store) = new_store_with_chunks(seed, 0..12, 150_000).await;
 
         let store = open_store(&disk.simulate_power_loss()).await;
-        for number in 0..12 {
-            assert_eq!(
-                read_chunk(&store, number, 150_000).await,
-                Ok(chunk_data(number, 150_000)),
-                "seed {seed}, chunk {number}"
-            );
-        }
+        assert_intact(&store, 0..12, 150_000, &format!("(seed {seed})")).await;
     }
 }
 
 #[tokio::test]
 async fn any_range_returns_the_stored_bytes() {
-    let disk = new_disk(0);
-    let store = open_store(&disk).await;
+    let (_disk, store) = new_store(0).await;
     for (number, len) in [(1, 1), (2, 65_535), (3, 65_536), (4, 65_537), (5, CHUNK_BYTES)] {
         store.put(chunk(number, len), deadline()).await.expect("stored");
         for range in [0..1, 0..len, len - 1..len, len / 2..len, len / 3..(len / 3 + 1)] {
@@ -48,9 +39,7 @@ async fn any_range_returns_the_stored_bytes() {
 
 #[tokio::test]
 async fn no_extent_is_scanned_after_a_clean_shutdown() {
-    let disk = new_disk(0);
-    let store = open_store(&disk).await;
-    put_all(&store, 0..20, CHUNK_BYTES).await;
+    let (disk, store) = new_store_with_chunks(0, 0..20, CHUNK_BYTES).await;
     store.shutdown().await;
     let store = open_store(&disk.simulate_process_kill()).await;
     assert_eq!((store.open_report().scanned_extents, store.open_report().chunk_count), (0, 20));
@@ -58,9 +47,7 @@ async fn no_extent_is_scanned_after_a_clean_shutdown() {
 
 #[tokio::test]
 async fn unsealed_extent_is_scanned_once_and_sealed() {
-    let disk = new_disk(0);
-    let store = open_store(&disk).await;
-    store.put(chunk(1, 5_000), deadline()).await.expect("stored");
+    let (disk, _store) = new_store_with_chunks(0, [1], 5_000).await;
     let disk = disk.simulate_power_loss();
     assert_eq!(open_store(&disk).await.open_report().scanned_extents, 1);
     let store = open_store(&disk.simulate_power_loss()).await;
@@ -71,9 +58,7 @@ async fn unsealed_extent_is_scanned_once_and_sealed() {
 #[tokio::test]
 async fn cached_record_lost_by_a_failed_sync_is_not_indexed() {
     for seed in 0..50 {
-        let disk = new_disk(seed);
-        let store = open_store(&disk).await;
-        store.put(chunk(1, 5_000), deadline()).await.expect("stored");
+        let (disk, store) = new_store_with_chunks(seed, [1], 5_000).await;
         disk.schedule_fault(DiskFault::SyncError(0));
         store.put(chunk(2, 150_000), deadline()).await.expect_err("the sync failed");
 
@@ -118,9 +103,7 @@ async fn unsynced_record_is_made_durable_or_not_indexed() {
 #[tokio::test]
 async fn read_error_at_open_loses_no_chunk_permanently() {
     for failing_read_index in 0..12 {
-        let disk = new_disk(0);
-        let store = open_store(&disk).await;
-        put_all(&store, 0..3, 150_000).await;
+        let (disk, _store) = new_store_with_chunks(0, 0..3, 150_000).await;
 
         let disk = disk.simulate_process_kill();
         disk.schedule_fault(DiskFault::ReadError(failing_read_index));
@@ -129,10 +112,7 @@ async fn read_error_at_open_loses_no_chunk_permanently() {
         disk.cancel_faults();
 
         let store = open_store(&disk.simulate_process_kill()).await;
-        for number in 0..3 {
-            let result = read_chunk(&store, number, 150_000).await;
-            assert!(result == Ok(chunk_data(number, 150_000)), "read {failing_read_index}, chunk {number}");
-        }
+        assert_intact(&store, 0..3, 150_000, &format!("after read {failing_read_index} failed")).await;
     }
 }
 
@@ -141,9 +121,7 @@ async fn read_error_at_open_loses_no_chunk_permanently() {
 #[tokio::test]
 async fn opening_the_store_syncs_records_before_indexing_them() {
     for seed in 0..20 {
-        let disk = new_disk(seed);
-        let store = open_store(&disk).await;
-        store.put(chunk(1, 50_000), deadline()).await.expect("stored");
+        let (disk, _store) = new_store_with_chunks(seed, [1], 50_000).await;
 
         let disk = disk.simulate_process_kill();
         let file = disk.open(&ExtentId(0).to_string()).expect("the extent exists");
@@ -167,9 +145,7 @@ async fn opening_the_store_syncs_records_before_indexing_them() {
 
 #[tokio::test]
 async fn partly_unreadable_extent_is_not_sealed() {
-    let disk = new_disk(0);
-    let store = open_store(&disk).await;
-    put_all(&store, 0..3, 150_000).await;
+    let (disk, _store) = new_store_with_chunks(0, 0..3, 150_000).await;
 
     let disk = disk.simulate_process_kill();
     let len = disk.open(&ExtentId(0).to_string()).and_then(|file| file.len()).expect("known");

@@ -22,9 +22,7 @@ async fn no_flipped_bit_of_a_record_reaches_a_reader() {
     let rng = Rng::from_seed(1);
     let random_positions = (0..150).map(|_| (rng.below(record_len), 7));
     for (offset, bit) in (0..72).map(|offset| (offset, 3)).chain(random_positions) {
-        let disk = new_disk(0);
-        let store = open_store(&disk).await;
-        store.put(chunk(1, CHUNK_LEN), deadline()).await.expect("stored");
+        let (disk, store) = new_store_with_chunks(0, [1], CHUNK_LEN).await;
         flip_bit(&disk, PAGE_BYTES + offset, bit);
         match read_chunk(&store, 1, CHUNK_LEN).await {
             Ok(actual) => assert_eq!(actual, chunk_data(1, CHUNK_LEN), "byte {offset}"),
@@ -42,9 +40,7 @@ async fn no_flipped_bit_of_a_record_reaches_a_reader() {
 
 #[tokio::test]
 async fn damaged_copy_is_replaced_by_a_new_put() {
-    let disk = new_disk(0);
-    let store = open_store(&disk).await;
-    store.put(chunk(1, 5_000), deadline()).await.expect("stored");
+    let (disk, store) = new_store_with_chunks(0, [1], 5_000).await;
     flip_bit(&disk, PAGE_BYTES + 1_000, 0);
     read_chunk(&store, 1, 5_000).await.expect_err("damaged");
     store.put(chunk(1, 5_000), deadline()).await.expect("stored anew");
@@ -56,9 +52,7 @@ async fn damaged_copy_is_replaced_by_a_new_put() {
 
 #[tokio::test]
 async fn read_that_runs_out_of_memory_keeps_the_copy() {
-    let disk = new_disk(0);
-    let store = open_store(&disk).await;
-    store.put(chunk(1, 5_000), deadline()).await.expect("stored");
+    let (disk, store) = new_store_with_chunks(0, [1], 5_000).await;
 
     disk.schedule_fault(DiskFault::ReadNoMemory(0));
     assert!(matches!(read_chunk(&store, 1, 5_000).await, Err(ReplicaReadError::Unavailable(_))));
@@ -67,9 +61,7 @@ async fn read_that_runs_out_of_memory_keeps_the_copy() {
 
 #[tokio::test]
 async fn damaged_record_does_not_hide_later_records() {
-    let disk = new_disk(0);
-    let store = open_store(&disk).await;
-    put_all(&store, 0..3, 5_000).await;
+    let (disk, _store) = new_store_with_chunks(0, 0..3, 5_000).await;
 
     // Damage the magic number of the second of three records, in an extent without a footer.
     flip_bit(&disk, PAGE_BYTES + record_bytes(5_000), 0);
@@ -83,25 +75,19 @@ async fn damaged_record_does_not_hide_later_records() {
 async fn damaged_footer_or_header_loses_no_chunk() {
     let footer_offset = PAGE_BYTES + 3 * record_bytes(5_000);
     for (offset, expected_scans) in [(16, 0), (footer_offset, 1), (footer_offset + PAGE_BYTES + 12, 1)] {
-        let disk = new_disk(0);
-        let store = open_store(&disk).await;
-        put_all(&store, 0..3, 5_000).await;
+        let (disk, store) = new_store_with_chunks(0, 0..3, 5_000).await;
 
         store.shutdown().await;
         flip_bit(&disk, offset, 0);
         let store = open_store(&disk.simulate_process_kill()).await;
         assert_eq!(store.open_report().scanned_extents, expected_scans, "byte {offset}");
-        for number in 0..3 {
-            assert_eq!(read_chunk(&store, number, 5_000).await, Ok(chunk_data(number, 5_000)), "byte {offset}");
-        }
+        assert_intact(&store, 0..3, 5_000, &format!("(byte {offset})")).await;
     }
 }
 
 #[tokio::test]
 async fn extent_with_damaged_header_and_no_footer_is_left_unchanged() {
-    let disk = new_disk(0);
-    let store = open_store(&disk).await;
-    store.put(chunk(1, 5_000), deadline()).await.expect("stored");
+    let (disk, _store) = new_store_with_chunks(0, [1], 5_000).await;
     flip_bit(&disk, 20, 0);
 
     let disk = disk.simulate_process_kill();
@@ -129,8 +115,7 @@ async fn record_forged_inside_a_payload_is_ignored() {
     let forged_record = [&header.encode(0x0123_4567, 2 * PAGE_BYTES)[..], &crc_table, &forged_payload].concat();
     body[forged_offset..forged_offset + forged_record.len()].copy_from_slice(&forged_record);
 
-    let disk = new_disk(0);
-    let store = open_store(&disk).await;
+    let (disk, store) = new_store(0).await;
     store.put(Chunk { payload: Payload::with_crcs(body.into()), ..chunk(1, 1) }, deadline()).await.expect("stored");
     flip_bit(&disk, PAGE_BYTES, 0);
 
@@ -148,9 +133,7 @@ fn record_with_wrong_nonce_is_rejected() {
 #[tokio::test]
 async fn torn_record_is_discarded() {
     const CHUNK_LEN: u32 = 100_000;
-    let disk = new_disk(0);
-    let store = open_store(&disk).await;
-    put_all(&store, 0..3, CHUNK_LEN).await;
+    let (disk, store) = new_store_with_chunks(0, 0..3, CHUNK_LEN).await;
 
     drop(store);
     // Simulates a power failure during the write of the third record: its header was written, but its end was not.

@@ -1,7 +1,7 @@
 //! Tests of a node with several disks that fill up, fail and hang, in simulated time.
 
 use super::{
-    EXTENT_BYTES, LARGE_DISK_BYTES, chunk, chunk_data, chunk_id,
+    EXTENT_BYTES, LARGE_DISK_BYTES, assert_intact, chunk, chunk_id,
     compaction::{FakeReferenceChecker, compact_all, free_chunks},
     config, deadline, put_all, read_chunk,
 };
@@ -46,12 +46,7 @@ pub async fn put_chunks(store: &LocalStore, numbers: impl IntoIterator<Item = u6
 
 pub async fn assert_has_exactly_chunks(store: &LocalStore, numbers: Range<u64>) {
     assert_eq!(store.list_page(None, usize::MAX), numbers.clone().map(chunk_id).collect::<Vec<_>>());
-    for number in numbers {
-        assert!(
-            read_chunk(store, number, SMALL_CHUNK_LEN).await == Ok(chunk_data(number, SMALL_CHUNK_LEN)),
-            "chunk {number}"
-        );
-    }
+    assert_intact(store, numbers, SMALL_CHUNK_LEN, "was stored").await;
 }
 
 /// Returns the numbers of the test chunks that are stored on one disk.

@@ -27,9 +27,7 @@ fn used_bytes(disk: &FaultyDisk) -> u64 {
 }
 
 async fn assert_intact(store: &LocalStore, numbers: Range<u64>) {
-    for number in numbers {
-        assert!(read_chunk(store, number, CHUNK_LEN).await == Ok(chunk_data(number, CHUNK_LEN)), "chunk {number}");
-    }
+    super::assert_intact(store, numbers, CHUNK_LEN, "was stored").await;
 }
 
 #[tokio::test]

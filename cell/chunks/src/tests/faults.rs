@@ -7,9 +7,7 @@ use bulkhead_cell_limits::{DISK_RESERVE_BYTES, IO_ERRORS_PER_DISK_MAX};
 #[tokio::test]
 async fn failed_write_or_sync_fails_the_put_and_switches_extent() {
     for fault in [DiskFault::WriteError(0), DiskFault::SyncError(0)] {
-        let disk = new_disk(3);
-        let store = open_store(&disk).await;
-        store.put(chunk(1, 5_000), deadline()).await.expect("stored");
+        let (disk, store) = new_store_with_chunks(3, [1], 5_000).await;
         disk.schedule_fault(fault);
 
         let result = store.put(chunk(2, 5_000), deadline()).await;
@@ -19,17 +17,13 @@ async fn failed_write_or_sync_fails_the_put_and_switches_extent() {
         store.put(chunk(3, 5_000), deadline()).await.expect("stored in another extent");
 
         let store = open_store(&disk.simulate_power_loss()).await;
-        for number in [1, 3] {
-            assert_eq!(read_chunk(&store, number, 5_000).await, Ok(chunk_data(number, 5_000)), "{fault:?}");
-        }
+        assert_intact(&store, [1, 3], 5_000, &format!("({fault:?})")).await;
     }
 }
 
 #[tokio::test]
 async fn failed_sync_is_not_retried() {
-    let disk = new_disk(3);
-    let store = open_store(&disk).await;
-    store.put(chunk(1, 5_000), deadline()).await.expect("stored");
+    let (disk, store) = new_store_with_chunks(3, [1], 5_000).await;
     let syncs_before = disk.sync_count();
     disk.schedule_fault(DiskFault::SyncError(0));
     store.put(chunk(2, 5_000), deadline()).await.expect_err("the sync failed");
@@ -38,8 +32,7 @@ async fn failed_sync_is_not_retried() {
 
 #[tokio::test]
 async fn failed_put_can_be_retried() {
-    let disk = new_disk(3);
-    let store = open_store(&disk).await;
+    let (disk, store) = new_store(3).await;
     disk.schedule_fault(DiskFault::SyncError(1));
     store
         .put(chunk(1, 5_000), deadline())
@@ -53,9 +46,7 @@ async fn failed_put_can_be_retried() {
 
 #[tokio::test]
 async fn repeatedly_failing_disk_rejects_writes_but_serves_reads() {
-    let disk = new_disk(3);
-    let store = open_store(&disk).await;
-    store.put(chunk(0, 5_000), deadline()).await.expect("stored");
+    let (disk, store) = new_store_with_chunks(3, [0], 5_000).await;
     for number in 1..=u64::from(IO_ERRORS_PER_DISK_MAX) {
         disk.schedule_fault(DiskFault::WriteError(0));
         store.put(chunk(number, 5_000), deadline()).await.expect_err("the write failed");
@@ -90,8 +81,7 @@ async fn writes_are_rejected_before_they_use_the_reserved_space() {
 
 #[tokio::test]
 async fn disk_without_space_is_full_but_healthy() {
-    let disk = new_disk(3);
-    let store = open_store(&disk).await;
+    let (disk, store) = new_store(3).await;
     disk.schedule_fault(DiskFault::WriteNoSpace(1));
     assert_eq!(store.put(chunk(1, 5_000), deadline()).await, Err(ReplicaWriteError::DiskFull));
     assert_eq!(store.disk_state(), DiskState::Healthy);
@@ -99,9 +89,7 @@ async fn disk_without_space_is_full_but_healthy() {
 
 #[tokio::test]
 async fn repeated_put_is_idempotent_and_different_bytes_conflict() {
-    let disk = new_disk(0);
-    let store = open_store(&disk).await;
-    store.put(chunk(1, 5_000), deadline()).await.expect("stored");
+    let (disk, store) = new_store_with_chunks(0, [1], 5_000).await;
 
     let syncs_before = disk.sync_count();
     store.put(chunk(1, 5_000), deadline()).await.expect("repeating the put succeeds");

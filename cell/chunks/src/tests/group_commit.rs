@@ -75,6 +75,12 @@ fn writer(
     }
 }
 
+fn assert_all_written(disk: &FaultyDisk, chunks: Vec<Chunk>) {
+    for mut outcome_receiver in run_writer(disk, chunks, |_| {}) {
+        assert!(matches!(outcome_receiver.try_recv(), Ok(Ok(_))));
+    }
+}
+
 /// The number of syncs that each extent needs apart from those for its chunks: one when it is created, and two when it
 /// is sealed (one after its footer is written and one after it is truncated).
 const SYNCS_PER_EXTENT: u64 = 3;
@@ -82,30 +88,21 @@ const SYNCS_PER_EXTENT: u64 = 3;
 #[test]
 fn queued_writes_share_one_sync() {
     let disk = new_disk(0);
-    let outcome_receivers = run_writer(&disk, (0..40).map(|number| chunk(number, 5_000)).collect(), |_| {});
-    for mut outcome_receiver in outcome_receivers {
-        assert!(matches!(outcome_receiver.try_recv(), Ok(Ok(_))));
-    }
+    assert_all_written(&disk, (0..40).map(|number| chunk(number, 5_000)).collect());
     assert_eq!(disk.sync_count(), SYNCS_PER_EXTENT + 1);
 }
 
 #[test]
 fn batch_that_spans_extents_syncs_each_once() {
     let disk = new_disk(0);
-    let outcome_receivers = run_writer(&disk, (0..8).map(|number| chunk(number, CHUNK_BYTES)).collect(), |_| {});
-    for mut outcome_receiver in outcome_receivers {
-        assert!(matches!(outcome_receiver.try_recv(), Ok(Ok(_))));
-    }
+    assert_all_written(&disk, (0..8).map(|number| chunk(number, CHUNK_BYTES)).collect());
     assert_eq!(disk.sync_count(), 2 * (SYNCS_PER_EXTENT + 1));
 }
 
 #[test]
 fn duplicate_id_in_one_batch_is_written_once() {
     let disk = new_disk(0);
-    let outcome_receivers = run_writer(&disk, vec![chunk(1, 5_000), chunk(1, 5_000)], |_| {});
-    for mut outcome_receiver in outcome_receivers {
-        assert!(matches!(outcome_receiver.try_recv(), Ok(Ok(_))));
-    }
+    assert_all_written(&disk, vec![chunk(1, 5_000), chunk(1, 5_000)]);
     assert_eq!(disk.sync_count(), SYNCS_PER_EXTENT + 1);
 }
 

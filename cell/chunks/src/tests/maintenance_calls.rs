@@ -16,15 +16,9 @@ const fn test_record_bytes() -> u64 {
     (CHUNK_LEN as u64 + 64 + 4).next_multiple_of(PAGE_BYTES)
 }
 
-async fn store_with_chunks(disk: &FaultyDisk, numbers: std::ops::Range<u64>) -> LocalStore {
-    let store = open_store(disk).await;
-    put_all(&store, numbers, CHUNK_LEN).await;
-    store
-}
-
 #[tokio::test]
 async fn pages_list_all_chunks_in_order() {
-    let store = store_with_chunks(&new_disk(0), 0..23).await;
+    let (_disk, store) = new_store_with_chunks(0, 0..23, CHUNK_LEN).await;
     let mut listed_ids = Vec::<ChunkId>::new();
     let mut after = None;
     loop {
@@ -60,8 +54,7 @@ async fn ids_are_ordered_by_blob_and_then_by_position_in_the_blob() {
 
 #[tokio::test]
 async fn freed_chunk_is_missing_and_its_bytes_are_dead_until_restart() {
-    let disk = new_disk(0);
-    let store = store_with_chunks(&disk, 0..10).await;
+    let (disk, store) = new_store_with_chunks(0, 0..10, CHUNK_LEN).await;
     assert_eq!(
         store.free_chunks(&[chunk_id(3), chunk_id(4), chunk_id(77)]),
         FreedStats { chunk_count: 2, bytes: 2 * RECORD_BYTES }
@@ -85,8 +78,7 @@ async fn freed_chunk_is_missing_and_its_bytes_are_dead_until_restart() {
 
 #[tokio::test]
 async fn verify_distinguishes_intact_missing_and_damaged() {
-    let disk = new_disk(0);
-    let store = store_with_chunks(&disk, 0..2).await;
+    let (disk, store) = new_store_with_chunks(0, 0..2, CHUNK_LEN).await;
     assert_eq!(store.verify(chunk_id(0), deadline()).await, Ok(CopyHealth::Intact { bytes: CHUNK_LEN }));
     assert_eq!(store.verify(chunk_id(9), deadline()).await, Ok(CopyHealth::Missing));
 
@@ -105,8 +97,7 @@ async fn verify_distinguishes_intact_missing_and_damaged() {
 
 #[tokio::test]
 async fn verify_bypasses_the_page_cache() {
-    let disk = new_disk(0);
-    let store = store_with_chunks(&disk, 0..1).await;
+    let (disk, store) = new_store_with_chunks(0, 0..1, CHUNK_LEN).await;
     disk.flip_bit_on_medium_only(&ExtentId(0).to_string(), usize::try_from((PAGE_BYTES + 1_000) * 8).expect("small"));
     assert_eq!(
         read_chunk(&store, 0, CHUNK_LEN).await,
@@ -119,8 +110,7 @@ async fn verify_bypasses_the_page_cache() {
 #[tokio::test]
 async fn damaged_chunk_is_counted_until_replaced_or_freed() {
     for is_replaced in [true, false] {
-        let disk = new_disk(0);
-        let store = store_with_chunks(&disk, 0..2).await;
+        let (disk, store) = new_store_with_chunks(0, 0..2, CHUNK_LEN).await;
         disk.flip_bit(&ExtentId(0).to_string(), usize::try_from((PAGE_BYTES + 1_000) * 8).expect("small"));
         read_chunk(&store, 0, CHUNK_LEN).await.expect_err("damaged");
         assert_eq!((store.stats().damaged_chunk_count, store.stats().extents[0].damaged_records), (1, 1));
@@ -138,8 +128,7 @@ async fn damaged_chunk_is_counted_until_replaced_or_freed() {
 
 #[tokio::test]
 async fn stats_include_sync_and_read_latencies() {
-    let disk = new_disk(0);
-    let store = store_with_chunks(&disk, 0..3).await;
+    let (_disk, store) = new_store_with_chunks(0, 0..3, CHUNK_LEN).await;
     read_chunk(&store, 0, CHUNK_LEN).await.expect("the chunk is readable");
     let stats = store.stats();
     assert_eq!((stats.sync_latency.sample_count, stats.read_latency.sample_count), (3, 1));

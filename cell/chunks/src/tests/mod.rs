@@ -117,6 +117,29 @@ pub fn new_disk(seed: u64) -> FaultyDisk {
     FaultyDisk::new(seed, LARGE_DISK_BYTES)
 }
 
+/// Opens an empty store on a new disk.
+pub async fn new_store(seed: u64) -> (FaultyDisk, LocalStore) {
+    let disk = new_disk(seed);
+    let store = open_store(&disk).await;
+    (disk, store)
+}
+
+pub async fn new_store_with_chunks(
+    seed: u64,
+    numbers: impl IntoIterator<Item = u64>,
+    len: u32,
+) -> (FaultyDisk, LocalStore) {
+    let (disk, store) = new_store(seed).await;
+    put_all(&store, numbers, len).await;
+    (disk, store)
+}
+
+pub async fn assert_intact(store: &LocalStore, numbers: impl IntoIterator<Item = u64>, len: u32, context: &str) {
+    for number in numbers {
+        assert!(read_chunk(store, number, len).await == Ok(chunk_data(number, len)), "chunk {number} {context}");
+    }
+}
+
 /// Reads a whole chunk from the store.
 pub async fn read_chunk(store: &LocalStore, number: u64, len: u32) -> Result<Bytes, ReplicaReadError> {
     let blocks = store.read(chunk_id(number), 0..len, deadline()).await?;

@@ -26,9 +26,7 @@ async fn stored_chunks_survive_a_restart() {
 
     let store = open_store_in_dir(dir.path()).await;
     assert_eq!((store.open_report().chunk_count, store.open_report().scanned_extents), (20, 0));
-    for number in 0..20 {
-        assert_eq!(read_chunk(&store, number, CHUNK_LEN).await, Ok(chunk_data(number, CHUNK_LEN)));
-    }
+    assert_intact(&store, 0..20, CHUNK_LEN, "was stored").await;
 }
 
 #[tokio::test]
@@ -75,9 +73,7 @@ async fn record_half_written_by_a_killed_process_is_discarded() {
 
     let store = open_store_in_dir(crashed_dir.path()).await;
     assert_eq!((store.open_report().chunk_count, store.open_report().damaged_records), (2, 1));
-    for number in 0..2 {
-        assert_eq!(read_chunk(&store, number, CHUNK_LEN).await, Ok(chunk_data(number, CHUNK_LEN)));
-    }
+    assert_intact(&store, 0..2, CHUNK_LEN, "was stored").await;
 
     assert_eq!(read_chunk(&store, 2, CHUNK_LEN).await, Err(ReplicaReadError::Missing));
     store.put(chunk(2, CHUNK_LEN), deadline()).await.expect("stored again");

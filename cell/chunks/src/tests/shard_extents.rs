@@ -4,7 +4,7 @@
 use super::{
     EXTENT_BYTES, chunk, chunk_data, chunk_id,
     compaction::{CHUNK_LEN, FakeReferenceChecker, UNLIMITED_BUDGET, compact_all},
-    deadline, new_disk, open_store,
+    deadline, new_disk, new_store, open_store,
 };
 use crate::{
     ChunkId, LocalStore, ReplicaWriteError,
@@ -73,8 +73,7 @@ async fn freed_copies_are_reclaimed_without_rewriting_shards() {
 
 #[tokio::test]
 async fn shutdown_seals_both_open_extents() {
-    let disk = new_disk(0);
-    let store = open_store(&disk).await;
+    let (disk, store) = new_store(0).await;
     try_join_all((0..2).map(|number| put(&store, number))).await.expect("stored");
     store.shutdown().await;
     let store = open_store(&disk.simulate_process_kill()).await;

@@ -23,8 +23,7 @@ async fn reused_file_has_only_its_new_records_after_a_crash() {
     let remaining_bytes = EXTENT_BYTES - PAGE_BYTES - 5 * record_bytes(CHUNK_LEN) - footer_bytes(6);
     let remaining_bytes = u32::try_from(remaining_bytes).expect("small") - 100;
     for seed in 0..10 {
-        let disk = new_disk(seed);
-        let store = store_with_chunks(&disk, 0..5).await;
+        let (disk, store) = new_store_with_chunks(seed, 0..5, CHUNK_LEN).await;
         store.put(chunk(5, remaining_bytes), deadline()).await.expect("stored");
         store.put(chunk(6, CHUNK_LEN), deadline()).await.expect("stored in the next extent");
 
@@ -39,19 +38,13 @@ async fn reused_file_has_only_its_new_records_after_a_crash() {
         let store = open_store(&disk.simulate_power_loss()).await;
         let present_numbers: Vec<_> = (0..13).filter(|number| store.has_chunk(chunk_id(*number))).collect();
         assert_eq!(present_numbers, Vec::from_iter(6..13), "seed {seed}");
-        for number in 6..13 {
-            assert!(
-                read_chunk(&store, number, CHUNK_LEN).await == Ok(chunk_data(number, CHUNK_LEN)),
-                "seed {seed}, chunk {number}"
-            );
-        }
+        assert_intact(&store, 6..13, CHUNK_LEN, &format!("(seed {seed})")).await;
     }
 }
 
 #[tokio::test]
 async fn restart_keeps_spares_and_next_extent_uses_one() {
-    let disk = new_disk(0);
-    let store = store_with_chunks(&disk, 0..6).await;
+    let (disk, store) = new_store_with_chunks(0, 0..6, CHUNK_LEN).await;
     free_chunks(&store, 0..5);
     compact_all(&store, &FakeReferenceChecker::new([5])).await;
     store.shutdown().await;
@@ -66,8 +59,7 @@ async fn restart_keeps_spares_and_next_extent_uses_one() {
 
 #[tokio::test]
 async fn short_file_is_removed_instead_of_kept_as_spare() {
-    let disk = new_disk(0);
-    let store = store_with_chunks(&disk, 0..2).await;
+    let (disk, store) = new_store_with_chunks(0, 0..2, CHUNK_LEN).await;
     free_chunks(&store, 0..2);
     compact_all(&store, &FakeReferenceChecker::new([])).await;
     assert_eq!(disk.file_names(), Vec::<String>::new());
@@ -92,8 +84,7 @@ async fn spares_use_little_free_space_and_are_removed_when_it_is_low() {
 /// see new bytes and report the chunk as damaged.
 #[tokio::test]
 async fn file_that_is_still_being_read_is_not_reused() {
-    let disk = new_disk(0);
-    let store = store_with_chunks(&disk, 0..6).await;
+    let (disk, store) = new_store_with_chunks(0, 0..6, CHUNK_LEN).await;
     let running_read =
         store.first_disk().components.chunk_index.get_with_extent(chunk_id(0)).expect("the chunk is indexed");
     free_chunks(&store, 1..5);
@@ -124,15 +115,12 @@ async fn one_spare_is_prefilled_after_a_write_burst_if_space_allows() {
 
 #[tokio::test]
 async fn prefill_stops_when_the_spare_becomes_an_extent() {
-    let disk = new_disk(0);
-    let store = store_with_chunks(&disk, 0..6).await;
+    let (disk, store) = new_store_with_chunks(0, 0..6, CHUNK_LEN).await;
     assert!(store.prefill_spare_extents().await);
     put_all(&store, 6..15, CHUNK_LEN).await;
 
     assert_eq!(spare_count(&disk), 0, "the third extent reused the spare");
     assert!(store.prefill_spare_extents().await && store.prefill_spare_extents().await, "another spare is made");
     let store = open_store(&disk.simulate_power_loss()).await;
-    for number in 0..15 {
-        assert!(read_chunk(&store, number, CHUNK_LEN).await == Ok(chunk_data(number, CHUNK_LEN)), "chunk {number}");
-    }
+    assert_intact(&store, 0..15, CHUNK_LEN, "was stored").await;
 }

@@ -8,7 +8,7 @@ use bulkhead_cell_index::{
     transition::{Transition, TransitionSchedule},
     version::VersionAttributes,
 };
-use bulkhead_index_testing::{TestIndex, create_upload, delete_objects, upload_id};
+use bulkhead_index_testing::{TestIndex, create_upload, create_versioned_bucket, delete_objects, upload_id};
 
 const HOUR_MS: u64 = 60 * 60 * 1000;
 const DAY_MS: u64 = 24 * HOUR_MS;
@@ -98,8 +98,7 @@ fn owned_pairs(list: &[(&str, &str)]) -> Vec<(String, String)> {
 #[test]
 fn each_rule_expires_its_selected_items_after_its_days() {
     let mut test_index = TestIndex::new();
-    let bucket = test_index.create_bucket("b", 1);
-    test_index.run_ok(Command::ChangeBucket { bucket, change: BucketChange::Versioning { enabled: true } });
+    let bucket = create_versioned_bucket(&mut test_index, "b", 1);
     for _ in 0..3 {
         put(&mut test_index, bucket, "a/old", "x");
     }
@@ -149,8 +148,7 @@ fn each_rule_expires_its_selected_items_after_its_days() {
 #[test]
 fn delete_markers_do_not_count_as_retained_versions() {
     let mut test_index = TestIndex::new();
-    let bucket = test_index.create_bucket("b", 1);
-    test_index.run_ok(Command::ChangeBucket { bucket, change: BucketChange::Versioning { enabled: true } });
+    let bucket = create_versioned_bucket(&mut test_index, "b", 1);
     for object_number in 0..2 {
         put(&mut test_index, bucket, "k", &format!("{object_number}"));
         for _ in 0..2 {
@@ -181,8 +179,7 @@ fn delete_markers_do_not_count_as_retained_versions() {
 #[test]
 fn key_with_many_versions_continues_on_the_next_page() {
     let mut test_index = TestIndex::new();
-    let bucket = test_index.create_bucket("b", 1);
-    test_index.run_ok(Command::ChangeBucket { bucket, change: BucketChange::Versioning { enabled: true } });
+    let bucket = create_versioned_bucket(&mut test_index, "b", 1);
 
     let version_count = 2 * bulkhead_cell_limits::LIFECYCLE_ACTIONS_PER_PAGE + 10;
     for _ in 0..version_count {
@@ -261,8 +258,7 @@ fn coldest_due_transition_wins_and_small_objects_are_skipped() {
 #[test]
 fn noncurrent_transitions_span_pages_and_skip_the_newest_versions() {
     let mut test_index = TestIndex::new();
-    let bucket = test_index.create_bucket("b", 1);
-    test_index.run_ok(Command::ChangeBucket { bucket, change: BucketChange::Versioning { enabled: true } });
+    let bucket = create_versioned_bucket(&mut test_index, "b", 1);
 
     let version_count = bulkhead_cell_limits::LIFECYCLE_ACTIONS_PER_PAGE + 10;
     (0..version_count).for_each(|_| put(&mut test_index, bucket, "k", "x"));

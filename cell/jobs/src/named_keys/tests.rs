@@ -2,7 +2,7 @@
 
 use super::plan::{DueAction, RetentionSearch, due_action, rotation_command};
 use bulkhead_cell_index::{
-    command::{BucketChange, Command, ObjectChange, PutObject, Rejection},
+    command::{Command, ObjectChange, PutObject, Rejection},
     encryption::{
         AccountKey, AccountKeyCommand, AccountKeyId, Encryption, EncryptionKeyKind, NamedKeyRef, RootKeyName,
         encrypted_size,
@@ -15,7 +15,8 @@ use bulkhead_cell_index::{
 use bulkhead_cell_limits::named_keys::KEY_VERSIONS_MAX;
 use bulkhead_cell_ops::encryption::{Secret, UnwrappedAccountKey};
 use bulkhead_index_testing::{
-    TestIndex, account, complete_upload, create_upload, named_keys::test_named_key, upload_id,
+    TestIndex, account, complete_upload, create_object_lock_bucket, create_upload, named_keys::test_named_key,
+    upload_id,
 };
 use bulkhead_model::Timestamp;
 use bulkhead_service::env::Rng;
@@ -39,12 +40,7 @@ impl Fixture {
         };
         test_index.run_ok(Command::EncryptionKey(AccountKeyCommand::Create { account: account(1), key: account_key }));
 
-        let bucket = test_index.create_bucket("locked", 1);
-        for change in [BucketChange::Versioning { enabled: true }, BucketChange::ObjectLock { default_retention: None }]
-        {
-            test_index.run_ok(Command::ChangeBucket { bucket, change });
-        }
-
+        let bucket = create_object_lock_bucket(&mut test_index, "locked", 1);
         test_index.put_named_key(1, test_named_key(1));
         Self { test_index, bucket }
     }

@@ -74,6 +74,11 @@ fn lose_shards(cell: &SlowDiskCell, node: usize, chunk_number: u64, count: usize
     shards
 }
 
+async fn restore_first_chunk(cell: &SlowDiskCell) {
+    let data = vec![7; CHUNK_LEN as usize].into();
+    cell.stores[2].restore_lost_chunk(chunk_id(0), account(), data, cell.deadline()).await.expect("restored");
+}
+
 fn queued_repairs(cell: &SlowDiskCell, node: usize) -> Vec<(MissingCopy, RepairRequest)> {
     cell.stores[node].repair_queue().list().into_iter().map(|copy| (copy, request(copy.chunk_id))).collect()
 }
@@ -142,11 +147,7 @@ async fn chunk_with_too_few_shards_is_reported_as_lost_until_restored() {
         );
     }
 
-    cell.stores[2]
-        .restore_lost_chunk(chunk_id(0), account(), vec![7; CHUNK_LEN as usize].into(), cell.deadline())
-        .await
-        .expect("restored");
-
+    restore_first_chunk(&cell).await;
     run_round(&cell, 0, &stats).await;
     assert_eq!((store.repair_queue().lost_chunks(), store.repair_queue().len()), (vec![], 0));
 }
@@ -217,11 +218,7 @@ async fn chunk_that_needs_an_offline_disk_is_unavailable_but_not_lost() {
         );
     }
 
-    cell.stores[2]
-        .restore_lost_chunk(chunk_id(0), account(), vec![7; CHUNK_LEN as usize].into(), cell.deadline())
-        .await
-        .expect("restored");
-
+    restore_first_chunk(&cell).await;
     run_round(&cell, 0, &stats).await;
     assert!(store.repair_queue().unavailable_chunks().is_empty());
 }

@@ -1,6 +1,6 @@
 //! Tests the index commands for accounts, access keys, quotas and routing epochs.
 
-use super::put_inline;
+use super::{index_with_bucket, put_inline};
 use bulkhead_cell_index::{
     command::{CapacityDimension, Command, CommandEnvelope, Rejection, SetAccount},
     legacy,
@@ -44,8 +44,7 @@ fn account_epoch_never_decreases() {
 
 #[test]
 fn account_with_buckets_cannot_be_deleted() {
-    let mut test_index = TestIndex::new();
-    let bucket = test_index.create_bucket("b", 1);
+    let (mut test_index, bucket) = index_with_bucket("b");
     assert_eq!(
         test_index.run_rejected(Command::DeleteAccount { account: account(1) }),
         Rejection::AccountNotEmpty { buckets: 1 }
@@ -145,8 +144,7 @@ fn limits_require_account_and_latest_version_wins() {
 
 #[test]
 fn quota_is_exact_and_allows_same_size_overwrite() {
-    let mut test_index = TestIndex::new();
-    let bucket = test_index.create_bucket("b", 1);
+    let (mut test_index, bucket) = index_with_bucket("b");
     let bytes_max = Some(10);
     let objects_max = Some(2);
     let buckets_max = Some(1);
@@ -166,8 +164,7 @@ fn quota_is_exact_and_allows_same_size_overwrite() {
 
 #[test]
 fn unused_reserved_capacity_ignores_accounts_with_default_quota() {
-    let mut test_index = TestIndex::new();
-    let first_bucket = test_index.create_bucket("b", 1);
+    let (mut test_index, first_bucket) = index_with_bucket("b");
     let second_bucket = test_index.create_bucket("c", 2);
     for (bucket, etag_byte, size) in [(first_bucket, 1, 10), (second_bucket, 2, 30)] {
         put_inline(&mut test_index, bucket, "a", etag_byte, size);

@@ -1,12 +1,12 @@
 //! Tests the erasure of keys from the undo log, and the retention periods of buckets.
 
 use super::{
-    bucket_id, put_chunked,
+    bucket_id, index_with_undo_log_and_bucket, put_chunked,
     restrictions::{activate_copy, make_copy, recorded_restrictions},
 };
 use bulkhead_cell_index::{
     command::{Command, Rejection},
-    record::{BucketId, Etag},
+    record::Etag,
     undo::{
         UndoCommand,
         bucket_history::{BucketHistory, BucketHistoryCommand},
@@ -16,10 +16,7 @@ use bulkhead_index_testing::{
     MIB, TestIndex, account,
     consistency::assert_consistent,
     delete_objects, etag,
-    undo::{
-        DAY, advance_time, expire_due_undo_records, run_rewind, start_rewind, undo_log_size, whole_account_scope,
-        with_undo_log,
-    },
+    undo::{DAY, advance_time, expire_due_undo_records, run_rewind, start_rewind, undo_log_size, whole_account_scope},
 };
 use bulkhead_model::Timestamp;
 
@@ -34,12 +31,6 @@ pub(super) fn erase_command(key: &str, is_prefix: bool) -> Command {
 fn set_days(test_index: &mut TestIndex, days: Option<u16>) {
     advance_time(test_index);
     test_index.run_ok(history_command(BucketHistoryCommand::SetDays(days)));
-}
-
-fn index_with_bucket() -> (TestIndex, BucketId) {
-    let mut test_index = with_undo_log(TestIndex::new());
-    let bucket = test_index.create_bucket("b", 1);
-    (test_index, bucket)
 }
 
 /// Writes the keys in a second of their own, and returns a time at which they had this content.
@@ -58,7 +49,7 @@ fn current_etag(test_index: &TestIndex, key: &str) -> Option<Etag> {
 
 #[test]
 fn erased_data_is_released_and_a_rewind_leaves_its_keys_alone() {
-    let (mut test_index, bucket) = index_with_bucket();
+    let (mut test_index, bucket) = index_with_undo_log_and_bucket("b");
     let many_keys: Vec<_> = (0..300).map(|number| format!("p/{number}")).collect();
     let keys: Vec<_> = many_keys.iter().map(String::as_str).chain(["a", "k", "k2", "z"]).collect();
     let before = put_all(&mut test_index, &keys, 1);
@@ -81,7 +72,7 @@ fn erased_data_is_released_and_a_rewind_leaves_its_keys_alone() {
 
 #[test]
 fn changes_after_an_erasure_can_be_rewound() {
-    let (mut test_index, bucket) = index_with_bucket();
+    let (mut test_index, bucket) = index_with_undo_log_and_bucket("b");
     put_all(&mut test_index, &["k"], 1);
     test_index.run_ok(erase_command("k", false));
     let erased_at = test_index.time;
@@ -95,7 +86,7 @@ fn changes_after_an_erasure_can_be_rewound() {
 
 #[test]
 fn period_without_history_is_never_rewound() {
-    let (mut test_index, _) = index_with_bucket();
+    let (mut test_index, _) = index_with_undo_log_and_bucket("b");
     let before = put_all(&mut test_index, &["k"], 1);
     put_all(&mut test_index, &["k"], 2);
     set_days(&mut test_index, Some(0));
@@ -119,7 +110,7 @@ fn period_without_history_is_never_rewound() {
 
 #[test]
 fn records_expire_after_the_days_of_their_bucket() {
-    let (mut test_index, _) = index_with_bucket();
+    let (mut test_index, _) = index_with_undo_log_and_bucket("b");
     set_days(&mut test_index, Some(1));
     let expired = put_all(&mut test_index, &["k"], 1);
     put_all(&mut test_index, &["k"], 2);
@@ -140,7 +131,7 @@ fn records_expire_after_the_days_of_their_bucket() {
 
 #[test]
 fn longer_retention_does_not_reach_back_to_a_forgotten_erasure() {
-    let (mut test_index, _) = index_with_bucket();
+    let (mut test_index, _) = index_with_undo_log_and_bucket("b");
     let before = put_all(&mut test_index, &["k"], 1);
     put_all(&mut test_index, &["k"], 2);
     test_index.run_ok(erase_command("k", false));
@@ -154,7 +145,7 @@ fn longer_retention_does_not_reach_back_to_a_forgotten_erasure() {
 
 #[test]
 fn history_cannot_change_during_a_rewind() {
-    let (mut test_index, _) = index_with_bucket();
+    let (mut test_index, _) = index_with_undo_log_and_bucket("b");
     let before = put_all(&mut test_index, &["k"], 1);
     start_rewind(&mut test_index, whole_account_scope(before)).expect("within the window");
 
@@ -165,7 +156,7 @@ fn history_cannot_change_during_a_rewind() {
 
 #[test]
 fn outdated_copy_gets_the_latest_retention_and_the_erasures() {
-    let (mut test_index, _) = index_with_bucket();
+    let (mut test_index, _) = index_with_undo_log_and_bucket("b");
     let mut copy = make_copy(&mut test_index);
     test_index.run_ok(erase_command("k", false));
     set_days(&mut test_index, Some(3));

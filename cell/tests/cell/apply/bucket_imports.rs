@@ -1,7 +1,7 @@
 //! Tests the import of a bucket from another service: who may write, and that versions keep their ids, dates and order.
 
 use super::{
-    bucket_id, create_versioned_bucket,
+    bucket_id, create_versioned_bucket, index_with_bucket,
     moves::{AccountCopier, target_cell},
     put_inline,
 };
@@ -177,8 +177,7 @@ fn finished_import_accepts_no_foreign_dates_and_cannot_be_reopened() {
 
 #[test]
 fn future_dates_and_versions_without_versioning_are_rejected() {
-    let mut test_index = TestIndex::new();
-    let bucket = test_index.create_bucket("plain", 1);
+    let (mut test_index, bucket) = index_with_bucket("plain");
     test_index.run_ok(set_state(1, bucket, "minio", true));
 
     let conflict = Rejection::BucketModeConflict(BucketModeConflict::ImportWithoutVersioning);

@@ -1,13 +1,13 @@
 //! Tests that the options of a bucket survive copies and rewinds.
 
 use super::{
-    bucket_id,
+    bucket_id, index_with_undo_log_and_bucket,
     moves::{AccountCopier, account_digests, target_cell},
 };
 use bulkhead_cell_index::{bucket_options::BucketOption, command::Command, keys};
 use bulkhead_index_testing::{
     TestIndex, delete_bucket,
-    undo::{advance_time, run_rewind, whole_account_scope, with_undo_log},
+    undo::{advance_time, run_rewind, whole_account_scope},
 };
 use serde::{Deserialize, Serialize};
 
@@ -46,8 +46,7 @@ fn copy_of_an_account_follows_the_options() {
 #[test]
 fn rewind_restores_the_options_of_a_changed_or_deleted_bucket() {
     for is_deleted in [false, true] {
-        let mut test_index = with_undo_log(TestIndex::new());
-        let bucket = test_index.create_bucket("one", 1);
+        let (mut test_index, bucket) = index_with_undo_log_and_bucket("one");
         set_level(&mut test_index, Some(&Level(1)));
 
         let rewind_point = advance_time(&mut test_index);

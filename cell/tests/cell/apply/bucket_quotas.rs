@@ -1,7 +1,7 @@
 //! Tests the quotas of buckets: which writes they limit, and that they survive copies and rewinds.
 
 use super::{
-    bucket_id, create_versioned_bucket,
+    bucket_id, create_versioned_bucket, index_with_bucket, index_with_undo_log_and_bucket,
     moves::{AccountCopier, target_cell},
     put_chunked, put_inline,
 };
@@ -17,7 +17,7 @@ use bulkhead_cell_index::{
 };
 use bulkhead_index_testing::{
     START_TIME, TestIndex, complete_upload, create_upload, delete_bucket, delete_objects,
-    undo::{advance_time, run_rewind, whole_account_scope, with_undo_log},
+    undo::{advance_time, run_rewind, whole_account_scope},
     upload_id, usage,
 };
 use bulkhead_model::api::usage::BucketQuota;
@@ -43,8 +43,7 @@ fn exceeded(dimension: CapacityDimension, used: u64, max: u64) -> Rejection {
 
 #[test]
 fn quota_is_exact_and_limits_only_the_growth_of_its_bucket() {
-    let mut test_index = TestIndex::new();
-    let bucket = test_index.create_bucket("limited", 1);
+    let (mut test_index, bucket) = index_with_bucket("limited");
     let other_bucket = test_index.create_bucket("other", 1);
     set_quota(&mut test_index, bucket, TEN_BYTES);
     put_inline(&mut test_index, other_bucket, "a", 1, 11);
@@ -63,8 +62,7 @@ fn quota_is_exact_and_limits_only_the_growth_of_its_bucket() {
 
 #[test]
 fn parts_count_as_bytes_and_completion_as_an_object() {
-    let mut test_index = TestIndex::new();
-    let bucket = test_index.create_bucket("limited", 1);
+    let (mut test_index, bucket) = index_with_bucket("limited");
     set_quota(&mut test_index, bucket, BucketQuota { objects: Some(0), ..TEN_BYTES });
     test_index.run_ok(create_upload(bucket, "k", upload_id(1)));
 
@@ -134,8 +132,7 @@ fn importing_even_the_removal_of_bucket_options_needs_format_16() {
 
 #[test]
 fn rewind_keeps_and_may_exceed_the_quota_and_restores_that_of_a_deleted_bucket() {
-    let mut test_index = with_undo_log(TestIndex::new());
-    let bucket = test_index.create_bucket("limited", 1);
+    let (mut test_index, bucket) = index_with_undo_log_and_bucket("limited");
     let deleted_bucket = test_index.create_bucket("deleted", 1);
     set_quota(&mut test_index, deleted_bucket, TEN_BYTES);
     put_inline(&mut test_index, bucket, "a", 1, 5);

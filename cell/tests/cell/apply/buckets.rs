@@ -4,7 +4,7 @@
 //! `ResolveClaim` resolves a claim that was never confirmed: it reports whether a bucket was created under the claim.
 //! If not, the claim is fenced, so that it can no longer create the bucket.
 
-use super::put_inline;
+use super::{index_with_bucket, put_inline};
 use bulkhead_cell_index::{
     bookkeeping::OutboxMessage,
     command::{Command, CommandResponse, Rejection},
@@ -31,8 +31,7 @@ fn duplicate_bucket_name_is_rejected() {
 
 #[test]
 fn only_empty_bucket_is_deleted_and_its_name_released() {
-    let mut test_index = TestIndex::new();
-    let bucket = test_index.create_bucket("b", 1);
+    let (mut test_index, bucket) = index_with_bucket("b");
     put_inline(&mut test_index, bucket, "k", 1, 3);
     assert_eq!(test_index.run_rejected(delete_bucket(bucket, "b")), Rejection::BucketNotEmpty);
     test_index.run_ok(delete_objects(bucket, &["k"]));
@@ -51,8 +50,7 @@ fn only_empty_bucket_is_deleted_and_its_name_released() {
 
 #[test]
 fn recreated_bucket_gets_new_id() {
-    let mut test_index = TestIndex::new();
-    let first_bucket = test_index.create_bucket("b", 1);
+    let (mut test_index, first_bucket) = index_with_bucket("b");
     test_index.run_ok(delete_bucket(first_bucket, "b"));
     let CommandResponse::BucketCreated { bucket } = test_index.run_ok(create_bucket("b", 2, 2)) else {
         panic!("expected BucketCreated")
@@ -83,8 +81,7 @@ fn older_claim_does_not_lower_fence() {
 
 #[test]
 fn claim_of_deleted_bucket_is_fenced() {
-    let mut test_index = TestIndex::new();
-    let bucket = test_index.create_bucket("b", 1);
+    let (mut test_index, bucket) = index_with_bucket("b");
     test_index.run_ok(delete_bucket(bucket, "b"));
     assert_eq!(test_index.run_rejected(create_bucket("b", 1, 1)), Rejection::ClaimFenced);
     assert_eq!(test_index.run_ok(resolve_claim("b", 1)), CommandResponse::ClaimResolved { bucket_exists: false });
@@ -103,8 +100,7 @@ fn buckets_per_account_are_limited() {
 
 #[test]
 fn uploads_of_deleted_bucket_are_removed_incrementally() {
-    let mut test_index = TestIndex::new();
-    let bucket = test_index.create_bucket("b", 1);
+    let (mut test_index, bucket) = index_with_bucket("b");
     let rows = 3 * DELETED_BUCKET_ROWS_PER_COMMAND as u64;
     for n in 0..rows / 2 {
         test_index.run_ok(create_upload(bucket, "k", upload_id(n)));

@@ -4,6 +4,7 @@
 
 use super::{
     encryption::{account_key, account_key_encryption, create_key_command},
+    index_with_bucket, index_with_undo_log_and_bucket,
     moves::{AccountCopier, FEED_CONSUMER, target_cell},
 };
 use bulkhead_cell_chunks::ChunkId;
@@ -13,9 +14,7 @@ use bulkhead_cell_index::{
 };
 use bulkhead_cell_transfer::{damage::chunk_names, export};
 use bulkhead_index_testing::{
-    MIB, TestIndex, account, create_upload, delete_bucket, delete_objects,
-    undo::{advance_time, with_undo_log},
-    upload_id,
+    MIB, TestIndex, account, create_upload, delete_bucket, delete_objects, undo::advance_time, upload_id,
 };
 
 /// Writes a version of the key `k`, always with the same size and ETag. Returns its first chunk.
@@ -82,8 +81,7 @@ fn each_version_maps_to_its_own_chunk_in_copy_and_backup() {
 
 #[test]
 fn chunk_of_deleted_object_has_no_owner() {
-    let mut test_index = TestIndex::new();
-    let bucket = test_index.create_bucket("one", 1);
+    let (mut test_index, bucket) = index_with_bucket("one");
     let chunk = put_version(&mut test_index, bucket, false);
     let owner = chunk_names::find_owner(&test_index.store, chunk).expect("in-memory read").expect("referenced");
     assert_eq!(owner.version_id.as_deref(), Some("null"));
@@ -93,8 +91,7 @@ fn chunk_of_deleted_object_has_no_owner() {
 
 #[test]
 fn chunk_keeps_its_name_in_undo_log_of_deleted_bucket() {
-    let mut test_index = with_undo_log(TestIndex::new());
-    let bucket = test_index.create_bucket("one", 1);
+    let (mut test_index, bucket) = index_with_undo_log_and_bucket("one");
     let chunk = put_version(&mut test_index, bucket, false);
     let original_owner =
         chunk_names::find_owner(&test_index.store, chunk).expect("in-memory read").expect("referenced");

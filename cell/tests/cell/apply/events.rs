@@ -2,7 +2,7 @@
 //! receives a bucket's events through a temporary queue for as long as it renews its lease.
 
 use super::{
-    bucket_id, create_versioned_bucket,
+    bucket_id, change_account_config, create_versioned_bucket, index_with_bucket, index_with_undo_log_and_bucket,
     moves::{AccountCopier, change_presence_command, target_cell},
     put_inline,
     replicas::create_replicated_bucket,
@@ -25,7 +25,7 @@ use bulkhead_cell_index::{
 use bulkhead_cell_limits::notifications::{LISTENER_LEASE_DURATION, LISTENERS_PER_ACCOUNT_MAX};
 use bulkhead_index_testing::{
     START_TIME, TestIndex, account, delete_bucket, delete_objects, put_settings,
-    undo::{advance_time, run_rewind, whole_account_scope, with_undo_log},
+    undo::{advance_time, run_rewind, whole_account_scope},
 };
 use bulkhead_model::{Epoch, blueprint::Capacity};
 use bulkhead_raft_store::{Mutation, StateMachine as _};
@@ -48,12 +48,11 @@ fn add_notification_rule(test_index: &mut TestIndex, bucket: BucketId) {
 
 /// Sends all events of a bucket to a new queue.
 pub(super) fn send_events_to_new_queue(test_index: &mut TestIndex, bucket: BucketId) {
-    let revision = test_index.view().account_config_revision(account(1)).expect("in-memory read");
     let changes = vec![AccountConfigChange::Queue {
         name: "q".into(),
         queue: Some(Queue::new("q".into(), QueueId(1), START_TIME)),
     }];
-    test_index.run_ok(Command::ChangeAccountConfig { account: account(1), revision, changes });
+    change_account_config(test_index, changes);
     add_notification_rule(test_index, bucket);
 }
 
@@ -158,8 +157,7 @@ fn retried_replicas_restores_and_unsent_writes_emit_one_event_each() {
 
 #[test]
 fn rewind_keeps_notification_rules_and_emits_events() {
-    let mut test_index = with_undo_log(TestIndex::new());
-    let bucket = test_index.create_bucket("one", 1);
+    let (mut test_index, bucket) = index_with_undo_log_and_bucket("one");
     put_inline(&mut test_index, bucket, "a", 1, 5);
 
     let rewind_point = advance_time(&mut test_index);
@@ -197,8 +195,7 @@ fn import_emits_no_events_and_later_events_without_queue_are_dropped() {
 #[test]
 fn notification_rows_are_written_only_if_used() {
     for has_rules in [false, true] {
-        let mut test_index = TestIndex::new();
-        let bucket = test_index.create_bucket("one", 1);
+        let (mut test_index, bucket) = index_with_bucket("one");
         if has_rules {
             add_notification_rule(&mut test_index, bucket);
         }
@@ -217,8 +214,7 @@ fn notification_rows_are_written_only_if_used() {
 
 #[test]
 fn listeners_are_bounded_and_expire_with_their_leases() {
-    let mut test_index = TestIndex::new();
-    let bucket = test_index.create_bucket("one", 1);
+    let (mut test_index, bucket) = index_with_bucket("one");
     let open = |id| listener_command(id, ListenerCommand::Open(bucket, all_events_filter()));
     (0..LISTENERS_PER_ACCOUNT_MAX).for_each(|id| drop(test_index.run_ok(open(id))));
     assert_eq!(
@@ -241,8 +237,7 @@ fn listeners_are_bounded_and_expire_with_their_leases() {
 
 #[test]
 fn lagging_listener_loses_lease_before_quota_is_exhausted() {
-    let mut test_index = TestIndex::new();
-    let bucket = test_index.create_bucket("one", 1);
+    let (mut test_index, bucket) = index_with_bucket("one");
     let settings = AccountSettingsRecord { version: 1, bytes_max: Some(20_000), ..AccountSettingsRecord::default() };
     test_index.run_ok(put_settings(1, settings));
 
@@ -256,8 +251,7 @@ fn lagging_listener_loses_lease_before_quota_is_exhausted() {
 
 #[test]
 fn account_listener_gets_the_events_of_all_buckets_of_its_account_only() {
-    let mut test_index = TestIndex::new();
-    let older_bucket = test_index.create_bucket("older", 1);
+    let (mut test_index, older_bucket) = index_with_bucket("older");
     let account_command =
         |command| Command::ChangeListener { account: account(1), bucket: ALL_BUCKETS.into(), id: QueueId(0), command };
 

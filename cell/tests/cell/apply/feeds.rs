@@ -1,7 +1,7 @@
 //! Tests change feeds (which entries each consumer receives, and how long the entries are kept) and bucket digests
 //! (hashes of a bucket's rows, used to verify a copy).
 
-use super::put_inline;
+use super::{index_with_bucket, put_inline};
 use bulkhead_cell_index::{
     account_scan,
     command::{Command, CommandResponse, Rejection},
@@ -44,13 +44,11 @@ pub(super) fn complete_bucket_digests(
 
 #[test]
 fn feed_contains_only_changes_of_its_account() {
-    let mut test_index = TestIndex::new();
-    let bucket_with_feed = test_index.create_bucket("mine", 1);
+    let (mut test_index, bucket_with_feed) = index_with_bucket("mine");
     let other_bucket = test_index.create_bucket("theirs", 2);
     let next_entry = register_consumer(&mut test_index, 1, "f");
     let put_with_feed = test_index.build_inline_put(bucket_with_feed, "k", 1, 3);
-    let other_put = test_index.build_inline_put(other_bucket, "k", 1, 3);
-    test_index.run_ok(Command::PutObject(other_put));
+    put_inline(&mut test_index, other_bucket, "k", 1, 3);
     assert_eq!(read_feed(&test_index, 1, next_entry), FeedPage::Entries(Vec::new()));
     test_index.run_ok(Command::PutObject(put_with_feed));
 
@@ -64,8 +62,7 @@ fn feed_contains_only_changes_of_its_account() {
 
 #[test]
 fn acknowledged_entries_are_trimmed_and_feed_ends_with_last_consumer() {
-    let mut test_index = TestIndex::new();
-    let bucket = test_index.create_bucket("b", 1);
+    let (mut test_index, bucket) = index_with_bucket("b");
     let slow_next_entry = register_consumer(&mut test_index, 1, "slow");
     let fast_next_entry = register_consumer(&mut test_index, 1, "fast");
     assert_eq!(slow_next_entry, fast_next_entry);
@@ -105,8 +102,7 @@ fn acknowledged_entries_are_trimmed_and_feed_ends_with_last_consumer() {
 
 #[test]
 fn feed_is_bounded_and_reports_lagging_consumers() {
-    let mut test_index = TestIndex::new();
-    let bucket = test_index.create_bucket("b", 1);
+    let (mut test_index, bucket) = index_with_bucket("b");
     let next_entry = register_consumer(&mut test_index, 1, "f");
     let row = keys::feeds::feed(account(1));
     put_inline(&mut test_index, bucket, "k", 1, 3);

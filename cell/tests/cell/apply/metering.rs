@@ -1,6 +1,6 @@
 //! Tests that metered hourly usage equals an independent calculation, to the byte and millisecond.
 
-use super::{put_chunked, put_inline};
+use super::{index_with_bucket, put_chunked, put_inline};
 use bulkhead_cell_index::{
     command::{BucketChange, Command, CommandResponse, DeleteObject},
     keys::metering as rows,
@@ -117,8 +117,7 @@ proptest! {
 
 #[test]
 fn bucket_with_data_is_reported_before_anything_is_metered() {
-    let mut test_index = TestIndex::new();
-    let bucket = test_index.create_bucket("filled", 1);
+    let (mut test_index, bucket) = index_with_bucket("filled");
     put_chunked(&mut test_index, bucket, "key", 1, 100_000);
     let hour = Hour::containing(test_index.time);
     let current_bytes = |test_index: &TestIndex| {
@@ -133,8 +132,7 @@ fn bucket_with_data_is_reported_before_anything_is_metered() {
 
 #[test]
 fn traffic_is_summed_per_bucket_and_hour_and_expires() {
-    let mut test_index = TestIndex::new();
-    let bucket = test_index.create_bucket("b", 1);
+    let (mut test_index, bucket) = index_with_bucket("b");
     let current_hour = Hour::containing(test_index.time);
     let traffic = MeteredTraffic { requests: [1, 2, 3, 4], errors: 5, server_errors: 2, bytes_in: 6, bytes_out: 7 };
     let add_traffic = |hour, bucket| {
@@ -183,8 +181,7 @@ fn traffic_is_summed_per_bucket_and_hour_and_expires() {
 
 #[test]
 fn preexisting_versions_are_counted_once_despite_concurrent_changes() {
-    let mut test_index = TestIndex::new();
-    let bucket = test_index.create_bucket("b", 1);
+    let (mut test_index, bucket) = index_with_bucket("b");
     let put = |test_index: &mut TestIndex, key: &str| {
         put_inline(test_index, bucket, key, 1, 1);
     };

@@ -38,12 +38,42 @@ mod versions_model;
 
 use bulkhead_cell_index::{
     command::{Command, CommandResponse},
+    identity::AccountConfigChange,
     move_state::MoveCommand,
     record::BucketId,
+    undo::UndoCommand,
 };
 use bulkhead_index_testing::{
-    TestIndex, consistency::assert_consistent, create_object_lock_bucket, create_versioned_bucket,
+    TestIndex, account, consistency::assert_consistent, create_object_lock_bucket, create_versioned_bucket,
+    undo::with_undo_log,
 };
+use bulkhead_model::Timestamp;
+
+/// Returns an index in which account 1 has one bucket.
+fn index_with_bucket(name: &str) -> (TestIndex, BucketId) {
+    let mut test_index = TestIndex::new();
+    let bucket = test_index.create_bucket(name, 1);
+    (test_index, bucket)
+}
+
+fn index_with_undo_log_and_bucket(name: &str) -> (TestIndex, BucketId) {
+    let mut test_index = with_undo_log(TestIndex::new());
+    let bucket = test_index.create_bucket(name, 1);
+    (test_index, bucket)
+}
+
+fn change_account_config(test_index: &mut TestIndex, changes: Vec<AccountConfigChange>) {
+    let revision = test_index.view().account_config_revision(account(1)).expect("in-memory read");
+    test_index.run_ok(Command::ChangeAccountConfig { account: account(1), revision, changes });
+}
+
+fn add_permanent_feed_consumer(name: &str) -> Command {
+    Command::Move(MoveCommand::AddPermanentFeedConsumer { account: account(1), feed_consumer: name.into() })
+}
+
+fn expire_undo_records_early(up_to: Timestamp) -> Command {
+    Command::Undo(UndoCommand::ExpireRecords { account: account(1), up_to, is_before_retention_ends: true })
+}
 
 fn bucket_id(test_index: &TestIndex, name: &str) -> BucketId {
     test_index.view().bucket(name).expect("in-memory read").expect("it exists").id

@@ -1,6 +1,6 @@
 //! Tests the index commands for objects: preconditions, overwrites, usage, capacity and upload epochs.
 
-use super::{put_chunked, put_inline};
+use super::{index_with_bucket, put_chunked, put_inline};
 use bulkhead_cell_index::{
     command::{
         CapacityDimension, Command, CommandResponse, DeleteObject, EtagMatch, PutObject, Rejection, WriteCondition,
@@ -25,8 +25,7 @@ fn bucket_account_and_cell_usage(test_index: &TestIndex, bucket: BucketId) -> [U
 
 #[test]
 fn inline_object_is_read_back_with_its_body() {
-    let mut test_index = TestIndex::new();
-    let bucket = test_index.create_bucket("b", 1);
+    let (mut test_index, bucket) = index_with_bucket("b");
     let response = put_inline(&mut test_index, bucket, "k", 7, 3);
     assert_eq!(response, CommandResponse::ObjectPut { etag: etag(7), modified_at: test_index.time });
     let object = test_index.view().object(bucket, "k").expect("in-memory read").expect("it was put");
@@ -36,8 +35,7 @@ fn inline_object_is_read_back_with_its_body() {
 
 #[test]
 fn overwrite_releases_old_data_and_counts_object_once() {
-    let mut test_index = TestIndex::new();
-    let bucket = test_index.create_bucket("b", 1);
+    let (mut test_index, bucket) = index_with_bucket("b");
     put_chunked(&mut test_index, bucket, "k", 1, 100);
     put_inline(&mut test_index, bucket, "k", 2, 7);
     assert_eq!(bucket_account_and_cell_usage(&test_index, bucket), [usage(7, 1); 3]);
@@ -52,8 +50,7 @@ fn overwrite_releases_old_data_and_counts_object_once() {
 
 #[test]
 fn failed_precondition_changes_nothing() {
-    let mut test_index = TestIndex::new();
-    let bucket = test_index.create_bucket("b", 1);
+    let (mut test_index, bucket) = index_with_bucket("b");
     put_inline(&mut test_index, bucket, "k", 1, 3);
     let before = test_index.store.clone();
     let condition = WriteCondition { if_match: None, if_none_match: Some(EtagMatch::Any) };
@@ -64,8 +61,7 @@ fn failed_precondition_changes_nothing() {
 
 #[test]
 fn batch_delete_evaluates_each_object_separately() {
-    let mut test_index = TestIndex::new();
-    let bucket = test_index.create_bucket("b", 1);
+    let (mut test_index, bucket) = index_with_bucket("b");
     for (key, etag_byte) in [("a", 1), ("b", 2)] {
         put_inline(&mut test_index, bucket, key, etag_byte, 3);
     }
@@ -153,8 +149,7 @@ fn simulated_usage_fills_cell_and_can_be_fully_removed() {
 
 #[test]
 fn blob_of_closed_epoch_cannot_be_committed() {
-    let mut test_index = TestIndex::new();
-    let bucket = test_index.create_bucket("b", 1);
+    let (mut test_index, bucket) = index_with_bucket("b");
     let late_put = test_index.build_chunked_put(bucket, "k", 1, 100);
     let blob = BlobId { epoch: test_index.upload_epoch, number: 1 };
     test_index.open_new_upload_epoch();
@@ -166,8 +161,7 @@ fn blob_of_closed_epoch_cannot_be_committed() {
 
 #[test]
 fn blob_can_be_committed_only_once() {
-    let mut test_index = TestIndex::new();
-    let bucket = test_index.create_bucket("b", 1);
+    let (mut test_index, bucket) = index_with_bucket("b");
     let put = test_index.build_chunked_put(bucket, "k", 1, 100);
     test_index.run_ok(Command::PutObject(put.clone()));
     let rejection = test_index.run_rejected(Command::PutObject(PutObject { key: "other".into(), ..put }));
@@ -177,8 +171,7 @@ fn blob_can_be_committed_only_once() {
 
 #[test]
 fn length_mismatch_is_rejected() {
-    let mut test_index = TestIndex::new();
-    let bucket = test_index.create_bucket("b", 1);
+    let (mut test_index, bucket) = index_with_bucket("b");
     for put in [test_index.build_chunked_put(bucket, "k", 1, 100), test_index.build_inline_put(bucket, "k", 1, 100)] {
         let wrong_length = PutObject { len: 99, ..put };
         assert_eq!(test_index.run_rejected(Command::PutObject(wrong_length)), Rejection::BadDigest);
@@ -187,8 +180,7 @@ fn length_mismatch_is_rejected() {
 
 #[test]
 fn time_is_monotonic_despite_proposer_clock() {
-    let mut test_index = TestIndex::new();
-    let bucket = test_index.create_bucket("b", 1);
+    let (mut test_index, bucket) = index_with_bucket("b");
     test_index.time = Timestamp(START_TIME.0 + 1_000);
     put_inline(&mut test_index, bucket, "k", 1, 1);
     test_index.time = START_TIME;
@@ -198,8 +190,7 @@ fn time_is_monotonic_despite_proposer_clock() {
 
 #[test]
 fn deleted_bucket_rejects_writes() {
-    let mut test_index = TestIndex::new();
-    let bucket = test_index.create_bucket("b", 1);
+    let (mut test_index, bucket) = index_with_bucket("b");
     test_index.run_ok(delete_bucket(bucket, "b"));
     let late_put = test_index.build_inline_put(bucket, "k", 1, 1);
     assert_eq!(test_index.run_rejected(Command::PutObject(late_put)), Rejection::NoSuchBucket);
@@ -209,8 +200,7 @@ fn deleted_bucket_rejects_writes() {
 
 #[test]
 fn apply_enforces_request_size_limits() {
-    let mut test_index = TestIndex::new();
-    let bucket = test_index.create_bucket("b", 1);
+    let (mut test_index, bucket) = index_with_bucket("b");
     let oversized_put = test_index.build_chunked_put(bucket, "k", 1, PART_BYTES_MAX + 1);
     let too_large = Rejection::EntityTooLarge { len: PART_BYTES_MAX + 1, max: PART_BYTES_MAX };
     assert_eq!(test_index.run_rejected(Command::PutObject(oversized_put)), too_large);

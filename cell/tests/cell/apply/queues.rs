@@ -1,6 +1,7 @@
 //! Tests message queues: visibility, dead letters, retention, quotas, and how queues are copied with their account.
 
 use super::{
+    change_account_config,
     encryption::{account_key, create_key_command},
     moves::{AccountCopier, account_digests, change_presence_command, target_cell},
 };
@@ -42,9 +43,8 @@ fn create_work_queue(test_index: &mut TestIndex, id: u64) {
 }
 
 fn set_queue(test_index: &mut TestIndex, name: &str, queue: Option<Queue>) {
-    let revision = test_index.view().account_config_revision(account(1)).expect("in-memory read");
     let changes = vec![AccountConfigChange::Queue { name: name.into(), queue }];
-    test_index.run_ok(Command::ChangeAccountConfig { account: account(1), revision, changes });
+    change_account_config(test_index, changes);
 }
 
 fn queue_ref(name: &str) -> QueueRef {
@@ -56,19 +56,16 @@ fn run_queue_command(test_index: &mut TestIndex, command: QueueCommand) -> Comma
 }
 
 fn send_command(id_byte: u8, delay_seconds: Option<u32>) -> Command {
+    send_command_with_len(id_byte, delay_seconds, 100)
+}
+
+fn send_command_with_len(id_byte: u8, delay_seconds: Option<u32>, len: usize) -> Command {
     let messages =
-        vec![NewMessage { id: MessageId([id_byte; 16]), delay_seconds, encrypted_body: vec![id_byte; 100].into() }];
-    let destination_queue = MessageDestination::Queue("work".into());
+        vec![NewMessage { id: MessageId([id_byte; 16]), delay_seconds, encrypted_body: vec![id_byte; len].into() }];
+    let destination = MessageDestination::Queue("work".into());
     let account_key_id = account_key(1, "root").id;
-    Command::Queue(
-        account(1),
-        QueueCommand::Send {
-            destination: destination_queue,
-            destination_created_at: START_TIME,
-            account_key_id,
-            messages,
-        },
-    )
+    let send = QueueCommand::Send { destination, destination_created_at: START_TIME, account_key_id, messages };
+    Command::Queue(account(1), send)
 }
 
 fn receive(test_index: &mut TestIndex, name: &str) -> Vec<Receipt> {
@@ -324,19 +321,7 @@ fn large_messages_are_copied_from_busy_queue() {
     let mut source = index_with_queues();
     let mut target = target_cell();
     for id_byte in 0..3 {
-        let encrypted_body = vec![id_byte; 1 << 20].into();
-        let messages = vec![NewMessage { id: MessageId([id_byte; 16]), delay_seconds: None, encrypted_body }];
-        let destination_queue = MessageDestination::Queue("work".into());
-        let account_key_id = account_key(1, "root").id;
-        run_queue_command(
-            &mut source,
-            QueueCommand::Send {
-                destination: destination_queue,
-                destination_created_at: START_TIME,
-                account_key_id,
-                messages,
-            },
-        );
+        source.run_ok(send_command_with_len(id_byte, None, 1 << 20));
     }
 
     let mut copier = AccountCopier::start(&mut source, &mut target, 1, None);

@@ -1,5 +1,6 @@
 //! Tests retried requests, and the expiry of the recorded outcomes that make retries idempotent.
 
+use super::index_with_bucket;
 use bulkhead_cell_index::{
     bookkeeping::CellState,
     command::{Command, CommandEnvelope, EtagMatch, Outcome, PutObject, Rejection, WriteCondition},
@@ -15,8 +16,7 @@ use bulkhead_raft_store::StateMachine as _;
 
 #[test]
 fn retry_returns_recorded_outcome_and_changes_nothing() {
-    let mut test_index = TestIndex::new();
-    let bucket = test_index.create_bucket("b", 1);
+    let (mut test_index, bucket) = index_with_bucket("b");
     let condition = WriteCondition { if_match: None, if_none_match: Some(EtagMatch::Any) };
     let command = Command::PutObject(PutObject { condition, ..test_index.build_inline_put(bucket, "k", 1, 3) });
     let first_outcome = test_index.run_with_request_id(7, command.clone());
@@ -38,8 +38,7 @@ fn final_rejection_is_replayed_after_its_cause_is_gone() {
 
 #[test]
 fn retry_after_a_failed_precondition_is_rejected_again() {
-    let mut test_index = TestIndex::new();
-    let bucket = test_index.create_bucket("b", 1);
+    let (mut test_index, bucket) = index_with_bucket("b");
     let condition = WriteCondition { if_match: None, if_none_match: Some(EtagMatch::Any) };
     let command = Command::PutObject(PutObject { condition, ..test_index.build_inline_put(bucket, "k", 1, 3) });
     assert!(test_index.run_with_request_id(7, command.clone()).is_ok());
@@ -52,8 +51,7 @@ fn retry_after_a_failed_precondition_is_rejected_again() {
 
 #[test]
 fn retryable_rejection_is_not_recorded() {
-    let mut test_index = TestIndex::new();
-    let bucket = test_index.create_bucket("b", 1);
+    let (mut test_index, bucket) = index_with_bucket("b");
     let late_put = test_index.build_chunked_put(bucket, "k", 1, 100);
     test_index.open_new_upload_epoch();
     assert!(matches!(
@@ -110,8 +108,7 @@ fn outcomes_expire_incrementally_after_enough_ticks() {
 
 #[test]
 fn wall_clock_does_not_expire_outcomes() {
-    let mut test_index = TestIndex::new();
-    let bucket = test_index.create_bucket("b", 1);
+    let (mut test_index, bucket) = index_with_bucket("b");
     let condition = WriteCondition { if_match: None, if_none_match: Some(EtagMatch::Any) };
     let command = Command::PutObject(PutObject { condition, ..test_index.build_inline_put(bucket, "k", 1, 3) });
     let first_outcome = test_index.run_with_request_id(7, command.clone());

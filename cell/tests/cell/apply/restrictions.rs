@@ -1,7 +1,10 @@
 //! Tests that revoked access stays revoked when an account returns to an earlier state, through a rewind or the
 //! activation of an outdated copy. A restriction is the record of such a revocation.
 
-use super::moves::{AccountCopier, cell_key, target_cell};
+use super::{
+    change_account_config,
+    moves::{AccountCopier, cell_key, target_cell},
+};
 use bulkhead_cell_index::{
     cell_key::{account_secret_fingerprint, key_secret_fingerprint, next_account_secret},
     command::Command,
@@ -42,8 +45,7 @@ fn set_user_statements(test_index: &mut TestIndex, name: &str, statements: &[&st
     };
 
     let changes = vec![AccountConfigChange::Identity { kind: User, name: name.into(), identity: Some(user) }];
-    let revision = test_index.view().account_config_revision(account(1)).expect("in-memory read");
-    test_index.run_ok(Command::ChangeAccountConfig { account: account(1), revision, changes });
+    change_account_config(test_index, changes);
 }
 
 fn app_user_statements(test_index: &TestIndex) -> Vec<&'static str> {
@@ -274,8 +276,7 @@ fn change_key(test_index: &mut TestIndex, key_id: &AccessKeyId, record: Option<U
     let credential = cell_key().encrypt_secret(&Rng::from_seed(1), account(1), key_id, "a secret");
     let value = record.map(|record| (credential, record));
     let changes = vec![AccountConfigChange::AccessKey { key_id: key_id.clone(), value }];
-    let revision = test_index.view().account_config_revision(account(1)).expect("in-memory read");
-    test_index.run_ok(Command::ChangeAccountConfig { account: account(1), revision, changes });
+    change_account_config(test_index, changes);
 }
 
 fn custom_key(created_at: Timestamp, has_inherited_secret: bool) -> UserAccessKey {

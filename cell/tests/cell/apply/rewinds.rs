@@ -4,6 +4,7 @@
 use super::{
     bucket_id,
     encryption::{account_key, account_key_encryption, create_key_command},
+    index_with_undo_log_and_bucket,
     moves::{AccountCopier, account_digests, change_presence_command, target_cell},
     put_inline,
     replicas::{create_replicated_bucket, queued_keys},
@@ -97,8 +98,7 @@ fn key_deletion_date(test_index: &TestIndex, key_number: u8) -> Timestamp {
 
 #[test]
 fn rule_restored_by_rewind_is_paused_until_confirmed() {
-    let mut test_index = with_undo_log(TestIndex::new());
-    let bucket = test_index.create_bucket("one", 1);
+    let (mut test_index, bucket) = index_with_undo_log_and_bucket("one");
     let deleted_bucket = test_index.create_bucket("deleted", 1);
     set_expiration_rules(&mut test_index, bucket, &["kept", "removed"]);
     set_expiration_rules(&mut test_index, deleted_bucket, &["all"]);
@@ -289,8 +289,7 @@ fn rewind_skips_and_reports_object_with_destroyed_kms_key() {
 
 #[test]
 fn cancelled_rewind_reports_progress_and_can_be_undone() {
-    let mut test_index = with_undo_log(TestIndex::new());
-    let bucket = test_index.create_bucket("one", 1);
+    let (mut test_index, bucket) = index_with_undo_log_and_bucket("one");
     let keys: Vec<String> = (0..100).map(|n| format!("{n:03}")).collect();
     for key in &keys {
         put_inline(&mut test_index, bucket, key, 1, 5);

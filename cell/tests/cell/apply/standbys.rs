@@ -3,7 +3,7 @@
 //! the writes that the copy is missing.
 
 use super::{
-    create_versioned_bucket,
+    add_permanent_feed_consumer, create_versioned_bucket,
     moves::{AccountCopier, FEED_CONSUMER, account_digests, change_presence_command, target_cell},
     put_inline,
 };
@@ -78,10 +78,7 @@ fn unsent_writes_are_listed_after_days_of_downtime() {
     let mut source = TestIndex::new();
     let mut destination = target_cell();
     let bucket = create_versioned_bucket(&mut source, "one", 1);
-    source.run_ok(Command::Move(MoveCommand::AddPermanentFeedConsumer {
-        account: account(1),
-        feed_consumer: FEED_CONSUMER.into(),
-    }));
+    source.run_ok(add_permanent_feed_consumer(FEED_CONSUMER));
 
     let mut copier = AccountCopier::start(&mut source, &mut destination, 1, None);
     put(&mut source, bucket, "sent");

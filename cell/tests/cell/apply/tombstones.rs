@@ -2,10 +2,11 @@
 //! directory is being recovered. A cell writes tombstones only after the control plane has sent it
 //! `PutFleetRecoveryNotes`, which stores data for rebuilding the directory.
 
-use super::moves::{AccountCopier, change_presence_command, target_cell};
-use bulkhead_cell_index::{
-    cell_key::CellKey, command::Command, directory_recovery, inventory, move_state::MoveCommand, record::Credential,
+use super::{
+    add_permanent_feed_consumer,
+    moves::{AccountCopier, change_presence_command, target_cell},
 };
+use bulkhead_cell_index::{cell_key::CellKey, command::Command, directory_recovery, inventory, record::Credential};
 use bulkhead_index_testing::{TestIndex, account, delete_bucket};
 use bulkhead_model::{
     AccessKeyId, ClaimId, Epoch,
@@ -36,10 +37,7 @@ fn deletions_leave_tombstones_once_recovery_notes_are_stored() {
     let bucket_without_standby = test_index.create_bucket("uncopied", 1);
     let bucket_with_standby = test_index.create_bucket("copied", 1);
     test_index.run_ok(delete_bucket(bucket_without_standby, "uncopied"));
-    test_index.run_ok(Command::Move(MoveCommand::AddPermanentFeedConsumer {
-        account: account(1),
-        feed_consumer: "copy in c3".into(),
-    }));
+    test_index.run_ok(add_permanent_feed_consumer("copy in c3"));
     test_index.run_rejected(Command::DeleteAccount { account: account(1) });
     assert_eq!(tombstones(&test_index, ""), []);
 
@@ -78,10 +76,7 @@ fn cell_lists_copies_with_their_epochs_and_sources() {
         "the copy's feed consumer does not refer to a cell"
     );
 
-    destination.run_ok(Command::Move(MoveCommand::AddPermanentFeedConsumer {
-        account: account(1),
-        feed_consumer: "copy in c1".into(),
-    }));
+    destination.run_ok(add_permanent_feed_consumer("copy in c1"));
     copier.catch_up(&source, &mut destination);
     assert_eq!(describe_copy(&destination), (1, CopyKind::Standby, Some("c1".into()), true));
     source.run_ok(change_presence_command(PresenceCommand::Fence { epoch: Epoch(1) }, 0));

@@ -2,8 +2,10 @@
 //! state.
 
 use super::{
-    clean_up_deleted_buckets, create_object_lock_bucket, create_versioned_bucket,
+    change_account_config, clean_up_deleted_buckets, create_object_lock_bucket, create_versioned_bucket,
+    expire_undo_records_early,
     imports::apply_config_or_tag_change,
+    index_with_bucket, index_with_undo_log_and_bucket,
     moves::{AccountCopier, account_digests, target_cell},
     put_chunked,
     random_histories::{ReferenceModel, step_strategy},
@@ -119,8 +121,7 @@ fn etags(test_index: &TestIndex, bucket: BucketId) -> Vec<(String, u8)> {
 
 #[test]
 fn prefix_rewind_is_paged_keeps_newer_writes_and_can_be_undone() {
-    let mut test_index = with_undo_log(TestIndex::new());
-    let bucket = test_index.create_bucket("b", 1);
+    let (mut test_index, bucket) = index_with_undo_log_and_bucket("b");
     let keys: Vec<String> = (0..1_200).map(|n| format!("p/{n:04}")).chain(["q".into()]).collect();
     for key in &keys {
         put_chunked(&mut test_index, bucket, key, 1, MIB);
@@ -144,11 +145,7 @@ fn prefix_rewind_is_paged_keeps_newer_writes_and_can_be_undone() {
     put_chunked(&mut test_index, bucket, "p/0700", 3, MIB);
     test_index.time = test_index.time.plus(8 * DAY);
 
-    test_index.run_ok(Command::Undo(UndoCommand::ExpireRecords {
-        account: account(1),
-        up_to: test_index.time,
-        is_before_retention_ends: true,
-    }));
+    test_index.run_ok(expire_undo_records_early(test_index.time));
 
     let rewind = finish_rewind(&mut test_index);
     let unreverted: Vec<_> = etags(&test_index, bucket).into_iter().filter(|(_, etag_byte)| *etag_byte != 1).collect();
@@ -168,12 +165,8 @@ fn rewind_keeps_locked_versions_and_restores_object_without_lock() {
     let bucket = create_object_lock_bucket(&mut test_index, "b", 1);
     let put_with_legal_hold = |test_index: &mut TestIndex, key: &str, etag_byte| {
         put_chunked(test_index, bucket, key, etag_byte, MIB);
-        test_index.run_ok(Command::ChangeObject {
-            bucket,
-            key: key.into(),
-            version: None,
-            change: ObjectChange::LegalHold(true),
-        });
+        let change = ObjectChange::LegalHold(true);
+        test_index.run_ok(Command::ChangeObject { bucket, key: key.into(), version: None, change });
         test_index.view().object(bucket, key).expect("in-memory read").expect("just written")
     };
 
@@ -227,8 +220,7 @@ fn rewind_to_time_of_delete_marker_hides_object_again() {
 
 #[test]
 fn rewind_outside_undo_log_is_rejected() {
-    let mut test_index = TestIndex::new();
-    let bucket = test_index.create_bucket("b", 1);
+    let (mut test_index, bucket) = index_with_bucket("b");
     let other_bucket = test_index.create_bucket("theirs", 2);
     let before_enabling = advance_time(&mut test_index);
     let is_rejected = |test_index: &mut TestIndex, time| {
@@ -273,8 +265,7 @@ fn rewind_outside_undo_log_is_rejected() {
 
 #[test]
 fn disk_shortage_trims_largest_log_then_waits_for_space() {
-    let mut test_index = with_undo_log(TestIndex::new());
-    let bucket = test_index.create_bucket("b", 1);
+    let (mut test_index, bucket) = index_with_undo_log_and_bucket("b");
     let other_bucket = test_index.create_bucket("theirs", 2);
     for (bucket, overwrites) in [(other_bucket, 1), (bucket, 30)] {
         for etag_byte in 0..=overwrites {
@@ -348,8 +339,7 @@ fn rewind_restores_users_but_not_access_keys_and_deletes_newer_users() {
             },
         ];
 
-        let revision = test_index.view().account_config_revision(account(1)).expect("in-memory read");
-        test_index.run_ok(Command::ChangeAccountConfig { account: account(1), revision, changes });
+        change_account_config(test_index, changes);
     };
 
     set_user(&mut test_index, "Ada", Some("first"), 1);
@@ -369,8 +359,7 @@ fn rewind_restores_users_but_not_access_keys_and_deletes_newer_users() {
 
 #[test]
 fn undo_log_does_not_expire_while_its_account_is_suspended() {
-    let mut test_index = with_undo_log(TestIndex::new());
-    let bucket = test_index.create_bucket("b", 1);
+    let (mut test_index, bucket) = index_with_undo_log_and_bucket("b");
     put_chunked(&mut test_index, bucket, "k", 1, MIB);
     let rewind_point = advance_time(&mut test_index);
     put_chunked(&mut test_index, bucket, "k", 2, MIB);

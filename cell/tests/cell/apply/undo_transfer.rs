@@ -4,6 +4,7 @@ use super::{
     bucket_histories::erase_command,
     bucket_id, clean_up_deleted_buckets,
     encryption::{account_key, account_key_encryption, create_key_command},
+    expire_undo_records_early,
     imports::{apply_config_or_tag_change, encrypt_some_writes},
     moves::{AccountCopier, change_presence_command, target_cell},
     random_histories::{ReferenceModel, step_strategy},
@@ -377,11 +378,7 @@ fn stale_page_from_before_trim_does_not_clear_copied_undo_log() {
         .expect("a first page");
 
     let trim_up_to = advance_time(account_move.from);
-    account_move.from.run_ok(Command::Undo(UndoCommand::ExpireRecords {
-        account: account(1),
-        up_to: trim_up_to,
-        is_before_retention_ends: true,
-    }));
+    account_move.from.run_ok(expire_undo_records_early(trim_up_to));
     put(account_move.from, "k", 3);
     account_move.fence();
     account_move.catch_up();

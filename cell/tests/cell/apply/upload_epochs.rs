@@ -1,5 +1,6 @@
 //! Tests upload epochs. A node writes blobs during an epoch, and a blob can be committed only while its epoch is open.
 
+use super::index_with_bucket;
 use bulkhead_cell_index::{
     command::{Command, CommandResponse, Rejection},
     record::UploadEpoch,
@@ -35,8 +36,7 @@ fn open_epochs(test_index: &TestIndex) -> Vec<u64> {
 
 #[test]
 fn rotation_keeps_epochs_in_use_and_closes_the_rest() {
-    let mut test_index = TestIndex::new();
-    let bucket = test_index.create_bucket("b", 1);
+    let (mut test_index, bucket) = index_with_bucket("b");
     let first_epoch = test_index.upload_epoch;
     let slow_put = test_index.build_chunked_put(bucket, "slow", 1, 100);
     let second_epoch = rotate_upload_epoch(&mut test_index, 1, first_epoch, &[first_epoch]);
@@ -80,8 +80,7 @@ fn node_closes_only_own_epochs_and_restart_closes_all_of_them() {
 
 #[test]
 fn explicitly_closed_epoch_stays_closed() {
-    let mut test_index = TestIndex::new();
-    let bucket = test_index.create_bucket("b", 1);
+    let (mut test_index, bucket) = index_with_bucket("b");
     let late_put = test_index.build_chunked_put(bucket, "k", 1, 100);
     let epoch = test_index.upload_epoch;
     for _ in 0..2 {

@@ -1,6 +1,6 @@
 //! Tests for multipart uploads, from creation to completion or abort.
 
-use super::put_chunked;
+use super::{index_with_bucket, put_chunked};
 use bulkhead_cell_index::{
     command::{Command, CommandResponse, Rejection},
     keys,
@@ -12,8 +12,7 @@ use bulkhead_index_testing::{
 
 /// Returns an index and a bucket that has an upload of three parts, of which the last is small.
 fn upload_with_three_parts() -> (TestIndex, BucketId) {
-    let mut test_index = TestIndex::new();
-    let bucket = test_index.create_bucket("b", 1);
+    let (mut test_index, bucket) = index_with_bucket("b");
     test_index.run_ok(create_upload(bucket, "k", upload_id(1)));
     for (number, len) in [(1, 5 * MIB), (2, 6 * MIB), (3, 1)] {
         let part = test_index.build_put_part(

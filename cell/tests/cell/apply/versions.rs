@@ -1,6 +1,6 @@
 //! Tests versions, delete markers, object locks, tags and lifecycle rules.
 
-use super::{create_versioned_bucket, put_inline};
+use super::{create_versioned_bucket, index_with_bucket, put_inline};
 use bulkhead_cell_index::{
     command::{
         BucketChange, BucketModeConflict, CapacityDimension, Command, CommandResponse, DeleteObject, DeleteResult,
@@ -116,8 +116,7 @@ fn put_adds_version_and_delete_adds_removable_marker() {
 
 #[test]
 fn pre_versioning_object_is_readable_as_null_version() {
-    let mut test_index = TestIndex::new();
-    let bucket = test_index.create_bucket("b", 1);
+    let (mut test_index, bucket) = index_with_bucket("b");
     assert_eq!(put(&mut test_index, bucket, "k", 1), None);
     test_index.run_ok(set_versioning(bucket, true));
     put(&mut test_index, bucket, "k", 2);
@@ -298,8 +297,7 @@ fn locked_version_cannot_be_deleted_until_retention_ends() {
 
 #[test]
 fn retention_and_legal_hold_need_object_lock_which_needs_versioning() {
-    let mut test_index = TestIndex::new();
-    let bucket = test_index.create_bucket("b", 1);
+    let (mut test_index, bucket) = index_with_bucket("b");
     assert_eq!(
         test_index.run_rejected(enable_object_lock(bucket, None)),
         Rejection::BucketModeConflict(BucketModeConflict::LockWithoutVersioning)

@@ -2,7 +2,7 @@
 //! rules, which keeps one list of versions per key.
 
 use super::{
-    put_inline,
+    index_with_bucket, put_inline,
     versions::{delete_version, set_versioning},
 };
 use bulkhead_cell_index::{
@@ -231,8 +231,7 @@ proptest! {
 
     #[test]
     fn versions_follow_the_rules_of_s3(steps in prop::collection::vec(step_strategy(), 1..40)) {
-        let mut test_index = TestIndex::new();
-        let bucket = test_index.create_bucket("b", 1);
+        let (mut test_index, bucket) = index_with_bucket("b");
         let mut model = Model::default();
         for step in &steps {
             model.apply_step(&mut test_index, bucket, step)?;

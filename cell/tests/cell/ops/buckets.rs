@@ -3,7 +3,6 @@
 use super::harness::{TestCell, delete_request, get_request, test_data};
 use bulkhead_cell_index::{
     command::{BucketChange, Rejection},
-    index::RequestMetadata,
     record::AccountSettingsRecord,
 };
 use bulkhead_cell_ops::{
@@ -42,8 +41,7 @@ async fn recreated_bucket_accepts_writes_through_nodes_with_stale_cache() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn bucket_name_belongs_to_one_account() {
-    let cell = TestCell::start().await;
-    cell.create_bucket("bucket").await;
+    let cell = TestCell::start_with_bucket().await;
     cell.create_bucket("another").await;
 
     let create = |account_number, name: &str| {
@@ -98,8 +96,7 @@ async fn bucket_name_belongs_to_one_account() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn quota_needs_the_owner() {
-    let cell = TestCell::start().await;
-    cell.create_bucket("bucket").await;
+    let cell = TestCell::start_with_bucket().await;
     let quota = BucketQuota { bytes: Some(1), objects: None };
 
     let result = bucket_quota::set(cell.node(0), &cell.root_caller(2), "bucket", quota).await;
@@ -112,9 +109,7 @@ async fn rejected_bucket_creation_releases_name_immediately() {
     let cell = TestCell::start().await;
     let settings = AccountSettingsRecord { buckets_max: Some(1), version: 1, ..AccountSettingsRecord::default() };
 
-    let command = put_settings(1, settings);
-    let result = cell.node(0).index.execute(RequestMetadata::default(), command, cell.root_caller(1).deadline).await;
-    result.expect("executed").expect("the account is here");
+    cell.execute(put_settings(1, settings)).await;
     cell.create_bucket("first").await;
 
     let create = |account_number| {
@@ -136,8 +131,7 @@ async fn rejected_bucket_creation_releases_name_immediately() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn suspended_account_denies_callers_allowed_by_policy() {
-    let cell = TestCell::start().await;
-    cell.create_bucket("bucket").await;
+    let cell = TestCell::start_with_bucket().await;
     cell.put(0, "key", test_data(20)).await.expect("the owner can write");
 
     let policy = format!(
@@ -156,9 +150,7 @@ async fn suspended_account_denies_callers_allowed_by_policy() {
     assert!(read().await.is_ok(), "the policy allows it");
 
     let settings = AccountSettingsRecord { is_suspended: true, version: 1, ..AccountSettingsRecord::default() };
-    let command = put_settings(1, settings);
-    let result = cell.node(0).index.execute(RequestMetadata::default(), command, cell.root_caller(1).deadline).await;
-    result.expect("executed").expect("the account is here");
+    cell.execute(put_settings(1, settings)).await;
     assert!(matches!(read().await, Err(OpError::AccessDenied(_))));
 }
 
@@ -173,9 +165,7 @@ async fn name_minio_is_reserved_but_an_existing_bucket_keeps_it() {
     };
     assert!(matches!(create(1).await, Err(OpError::InvalidBucketName(_))));
 
-    let command = testing::create_bucket("minio", 1, 1);
-    let result = cell.node(0).index.execute(RequestMetadata::default(), command, cell.root_caller(1).deadline).await;
-    result.expect("executed").expect("the index accepts the name");
+    cell.execute(testing::create_bucket("minio", 1, 1)).await;
 
     assert!(matches!(create(1).await, Err(OpError::Rejected(Rejection::BucketAlreadyOwnedByYou))));
     assert!(matches!(create(2).await, Err(OpError::InvalidBucketName(_))));

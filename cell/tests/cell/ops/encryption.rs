@@ -25,8 +25,7 @@ use std::path::Path;
 const ENCRYPTION_BLOCK_BYTES: usize = 64 << 10;
 
 async fn start_cell_with_bucket() -> (TestCell, usize) {
-    let cell = TestCell::start().await;
-    cell.create_bucket("bucket").await;
+    let cell = TestCell::start_with_bucket().await;
     let chunk_bytes = cell.node(0).chunking.chunk_bytes as usize;
     (cell, chunk_bytes)
 }

@@ -32,8 +32,7 @@ async fn retry_until_executed<T, F: Future<Output = Result<T, OpError>>>(call: i
 
 #[tokio::test(flavor = "multi_thread")]
 async fn writes_and_reads_continue_after_leader_stops() {
-    let cell = TestCell::start().await;
-    cell.create_bucket("bucket").await;
+    let cell = TestCell::start_with_bucket().await;
     let bodies = [test_data(100), test_data(5 << 20)];
     for (n, body) in bodies.iter().enumerate() {
         cell.put(n, &format!("before/{n}"), body.clone()).await.expect("stored");
@@ -75,8 +74,7 @@ fn first_node_s3_service(cell: &TestCell) -> bulkhead_cell_s3::S3Service {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn requests_fail_fast_without_quorum() {
-    let cell = TestCell::start().await;
-    cell.create_bucket("bucket").await;
+    let cell = TestCell::start_with_bucket().await;
     cell.put(0, "before", test_data(100)).await.expect("stored");
     for node in &cell.nodes[1..] {
         node.stop().await;

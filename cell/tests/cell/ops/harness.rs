@@ -13,7 +13,7 @@ use bulkhead_cell_chunks::{
 };
 use bulkhead_cell_index::{
     apply::IndexStateMachine,
-    command::{DeleteObject, EtagMatch, SetAccount, WriteCondition},
+    command::{Command, DeleteObject, EtagMatch, SetAccount, WriteCondition},
     format::NEWEST_FORMAT,
     index::{IndexHandle, RequestMetadata},
     record::Account,
@@ -86,6 +86,13 @@ impl TestCell {
     /// Starts three nodes, forms their Raft group and creates the accounts.
     pub async fn start() -> Self {
         Self::start_with_nodes(3).await
+    }
+
+    /// Like `start`, but also creates the bucket named `bucket`.
+    pub async fn start_with_bucket() -> Self {
+        let cell = Self::start().await;
+        cell.create_bucket("bucket").await;
+        cell
     }
 
     /// Like `start`, but with `node_count` nodes, assigned to the AZs round-robin.
@@ -209,10 +216,14 @@ impl TestCell {
     async fn create_account(&self, account: AccountId) {
         let record =
             Account { display_name: format!("{account}"), email: format!("{account}@example.org"), epoch: Epoch(1) };
-        let command = SetAccount::new(account, record).into();
+        self.execute(SetAccount::new(account, record).into()).await;
+    }
+
+    /// Executes an index command that must succeed.
+    pub async fn execute(&self, command: Command) {
         let deadline = self.env.clock.now() + TIMEOUT;
         let outcome = self.node(0).index.execute(RequestMetadata::default(), command, deadline).await;
-        outcome.expect("executed").expect("a new account");
+        outcome.expect("executed").expect("the index accepts the command");
     }
 }
 

@@ -48,8 +48,7 @@ fn stored_chunks(node: &TestNode) -> Vec<ChunkId> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn lost_copies_are_detected_and_repaired() {
-    let cell = TestCell::start().await;
-    cell.create_bucket("bucket").await;
+    let cell = TestCell::start_with_bucket().await;
     for n in 0..3 {
         cell.put(n, &format!("object/{n}"), test_data(object_len(&cell) + n)).await.expect("stored");
     }
@@ -96,8 +95,7 @@ async fn lost_copies_are_detected_and_repaired() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn throttled_census_counts_missing_bytes_and_queues_single_copy_chunks() {
-    let cell = TestCell::start().await;
-    cell.create_bucket("bucket").await;
+    let cell = TestCell::start_with_bucket().await;
     cell.put(0, "object", test_data(object_len(&cell) * 2)).await.expect("stored");
     for node in &cell.nodes {
         wait_until("all copies are made", node, || stored_chunks(node).len() == 5).await;
@@ -129,8 +127,7 @@ async fn throttled_census_counts_missing_bytes_and_queues_single_copy_chunks() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn only_deleted_and_uncommitted_chunks_are_freed() {
-    let cell = TestCell::start().await;
-    cell.create_bucket("bucket").await;
+    let cell = TestCell::start_with_bucket().await;
     let deadline = cell.nodes[0].env.clock.now() + TIMEOUT;
     for key in ["kept", "deleted"] {
         cell.put(0, key, test_data(object_len(&cell))).await.expect("stored");

@@ -5,8 +5,7 @@ use bulkhead_cell_ops::list_objects::{self, Request};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn concatenated_pages_equal_full_listing() {
-    let cell = TestCell::start().await;
-    cell.create_bucket("bucket").await;
+    let cell = TestCell::start_with_bucket().await;
     let keys = ["a", "b/1", "b/2", "b/c/3", "b0", "c/", "c/1", "d", "é"];
     for (n, key) in keys.iter().enumerate() {
         cell.put(n, key, test_data(n)).await.expect("stored");

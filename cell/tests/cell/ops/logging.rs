@@ -10,8 +10,7 @@ use std::{sync::Arc, time::Duration};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn access_logs_are_delivered_once_to_owner_despite_crashes() {
-    let cell = TestCell::start().await;
-    cell.create_bucket("bucket").await;
+    let cell = TestCell::start_with_bucket().await;
     let dir = tempfile::tempdir().expect("a directory");
     let open_journals = || Arc::new(Journals::new(dir.path(), &[7; 32]));
     let journals = open_journals();

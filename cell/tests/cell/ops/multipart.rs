@@ -69,8 +69,7 @@ async fn complete_upload(
 
 #[tokio::test(flavor = "multi_thread")]
 async fn parts_and_copied_parts_become_one_object() {
-    let cell = TestCell::start().await;
-    cell.create_bucket("bucket").await;
+    let cell = TestCell::start_with_bucket().await;
     let source = test_data(12 * MIB);
     put_object::run(cell.node(0), &cell.root_caller(1), put_request("source", source.clone())).await.expect("stored");
 
@@ -134,8 +133,7 @@ async fn parts_and_copied_parts_become_one_object() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn invalid_completions_are_rejected_and_abort_removes_upload() {
-    let cell = TestCell::start().await;
-    cell.create_bucket("bucket").await;
+    let cell = TestCell::start_with_bucket().await;
     let upload_id = create_upload(&cell, None).await;
     let first_etag = put_part(&cell, upload_id, 1, test_data(10)).await.expect("stored");
     let second_etag = put_part(&cell, upload_id, 2, test_data(20)).await.expect("stored");

@@ -35,8 +35,7 @@ fn copy_request(from: &str, to: &str, directive: MetadataDirective) -> copy_obje
 
 #[tokio::test(flavor = "multi_thread")]
 async fn object_of_any_size_is_immediately_readable_through_other_node() {
-    let cell = TestCell::start().await;
-    cell.create_bucket("bucket").await;
+    let cell = TestCell::start_with_bucket().await;
     for (n, len) in [0, 1, 16 << 10, (16 << 10) + 1, 4 * MIB, 4 * MIB + 1, 9 * MIB].into_iter().enumerate() {
         let key = format!("ключ/{len}");
         let put_response = cell.put(n, &key, test_data(len)).await.expect("stored");
@@ -98,8 +97,7 @@ async fn retention_date_is_checked_against_cell_time_not_node_clock() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn write_takes_effect_once_and_only_if_condition_holds() {
-    let cell = TestCell::start().await;
-    cell.create_bucket("bucket").await;
+    let cell = TestCell::start_with_bucket().await;
 
     // Concurrent writers on all nodes: exactly one succeeds.
     let racing_put = |n: usize| {
@@ -145,8 +143,7 @@ async fn write_takes_effect_once_and_only_if_condition_holds() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn retried_copy_succeeds_after_source_is_deleted() {
-    let cell = TestCell::start().await;
-    cell.create_bucket("bucket").await;
+    let cell = TestCell::start_with_bucket().await;
     cell.put(0, "a", test_data(100)).await.expect("stored");
 
     let caller = cell.root_caller(1);
@@ -164,8 +161,7 @@ async fn retried_copy_succeeds_after_source_is_deleted() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn copies_and_deletes_enforce_conditions_and_ownership() {
-    let cell = TestCell::start().await;
-    cell.create_bucket("bucket").await;
+    let cell = TestCell::start_with_bucket().await;
     let etag = cell.put(0, "a", test_data(100)).await.expect("stored").etag;
     let headers = ContentHeaders { content_type: Some("text/plain".into()), ..ContentHeaders::default() };
 
@@ -215,8 +211,7 @@ async fn copies_and_deletes_enforce_conditions_and_ownership() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn one_request_deletes_1000_keys_of_maximum_length() {
-    let cell = TestCell::start().await;
-    cell.create_bucket("bucket").await;
+    let cell = TestCell::start_with_bucket().await;
     let key = |n: usize| format!("{n:0>1024}");
     for n in [0, 500, DELETE_KEYS_MAX - 1] {
         cell.put(n, &key(n), test_data(1)).await.expect("stored");
@@ -234,8 +229,7 @@ async fn one_request_deletes_1000_keys_of_maximum_length() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn download_waiting_for_memory_releases_its_admission_units() {
-    let cell = TestCell::start().await;
-    cell.create_bucket("bucket").await;
+    let cell = TestCell::start_with_bucket().await;
     cell.put(0, "large", test_data(MIB)).await.expect("stored");
 
     let node = cell.node(0);

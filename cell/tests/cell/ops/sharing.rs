@@ -29,8 +29,7 @@ async fn object_record(cell: &TestCell, key: &str) -> Object {
 }
 
 async fn start_deduplicating_cell() -> TestCell {
-    let cell = TestCell::start().await;
-    cell.create_bucket("bucket").await;
+    let cell = TestCell::start_with_bucket().await;
     let node = cell.node(0);
     let caller = cell.root_caller(1);
     let view = node.index.linearizable_view(caller.deadline).await.expect("a quorum");
@@ -74,8 +73,7 @@ async fn upload_stores_own_data_if_pack_with_duplicate_data_is_released() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn copy_shares_the_bytes_of_its_source() {
-    let cell = TestCell::start().await;
-    cell.create_bucket("bucket").await;
+    let cell = TestCell::start_with_bucket().await;
     cell.put(0, "source", random_bytes(100_000)).await.expect("stored");
     let source = copy_object::SourceObject { bucket: "bucket".into(), key: "source".into(), ..Default::default() };
     let copy = copy_object::Request { source, bucket: "bucket".into(), key: "copy".into(), ..Default::default() };

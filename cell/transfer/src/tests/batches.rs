@@ -94,8 +94,7 @@ async fn batch_uses_staged_blobs_and_requests_incomplete_ones() {
 
 #[tokio::test]
 async fn feed_keeps_entries_until_copy_has_committed_them() {
-    let (source, target) = TestCell::start_pair().await;
-    target.catch_up(&source).await;
+    let (source, target) = TestCell::start_caught_up_pair().await;
     let target_status = target.status().await;
     for round in 0..=FEED_POSITION_SAVE_ENTRIES / 8 {
         join_all((0..8).map(|_| source.put("small", random_body(round, 100)))).await;
@@ -115,8 +114,7 @@ async fn feed_keeps_entries_until_copy_has_committed_them() {
 
 #[tokio::test]
 async fn recreated_copy_at_same_import_step_rejects_old_page() {
-    let (source, target) = TestCell::start_pair().await;
-    target.catch_up(&source).await;
+    let (source, target) = TestCell::start_caught_up_pair().await;
     source.put("late", random_body(3, LARGE_OBJECT_BYTES)).await;
 
     let status_before = target.status().await;

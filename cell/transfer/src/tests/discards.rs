@@ -23,8 +23,7 @@ fn discard_call(proof: DiscardProof) -> Call {
 
 #[tokio::test]
 async fn complete_copy_is_not_deleted_without_valid_proof() {
-    let (source, copy_cell) = TestCell::start_pair().await;
-    copy_cell.catch_up(&source).await;
+    let (_source, copy_cell) = TestCell::start_caught_up_pair().await;
     assert!(!copy_cell.call_ok::<bool>(Call::IsCopyIncompleteOrRestored).await);
 
     let step = copy_cell.status().await.import_step;

@@ -327,8 +327,7 @@ async fn chain_is_confirmed_only_with_all_sampled_chunks() {
 
 #[tokio::test]
 async fn comparison_is_authentic_only_if_both_cells_signed_it_at_one_position() {
-    let (source, target) = TestCell::start_pair().await;
-    target.catch_up(&source).await;
+    let (source, target) = TestCell::start_caught_up_pair().await;
     let key = DigestKey([3; 32]);
     let primary = source.client_with_terms(export_grant(), JobTerms::SignedDigests(key, DigestSigner::Primary)).await;
     let standby = target.client_with_terms(IMPORT_GRANT, JobTerms::SignedDigests(key, DigestSigner::Standby)).await;
@@ -369,8 +368,7 @@ async fn comparison_is_authentic_only_if_both_cells_signed_it_at_one_position() 
 
 #[tokio::test]
 async fn lost_chunk_is_repaired_only_with_its_own_bytes() {
-    let (source, target) = TestCell::start_pair().await;
-    target.catch_up(&source).await;
+    let (source, target) = TestCell::start_caught_up_pair().await;
     let (_, page, chunks) = source.signed_backup_page(Bytes::new()).await;
     let (_, _, blob) = source.large_object().await;
     let id = (blob.into(), 0);

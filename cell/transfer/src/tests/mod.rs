@@ -123,6 +123,12 @@ impl TestCell {
         (source, target)
     }
 
+    async fn start_caught_up_pair() -> (Self, Self) {
+        let (source, target) = Self::start_pair().await;
+        target.catch_up(&source).await;
+        (source, target)
+    }
+
     async fn call<A: DeserializeOwned>(&self, call: Call) -> Result<A, TransferFailure> {
         call::decode(&Box::pin(self.transfer_service.handle_call(account(1), call)).await)
             .expect("the response has the expected type")

@@ -43,7 +43,6 @@ async fn object_appears_after_last_chunk_and_decrypts_with_new_blob_ids() {
 
 #[tokio::test]
 async fn copy_rejects_single_object_import() {
-    let (source, target) = TestCell::start_pair().await;
-    target.catch_up(&source).await;
+    let (_source, target) = TestCell::start_caught_up_pair().await;
     assert!(matches!(import_large_object(&target, 1).await, Err(TransferError::Rejected(_))));
 }

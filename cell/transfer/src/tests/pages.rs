@@ -143,8 +143,7 @@ async fn cell_of_another_fleet_cannot_decrypt_secrets_in_page() {
 
 #[tokio::test]
 async fn export_fails_after_feed_consumer_is_removed() {
-    let (source, target) = TestCell::start_pair().await;
-    target.catch_up(&source).await;
+    let (source, target) = TestCell::start_caught_up_pair().await;
     source.call_ok::<()>(Call::RemoveFeedConsumer { feed_consumer: FEED_CONSUMER.into() }).await;
     let export = export_call(target.status().await.position);
     assert!(matches!(source.call::<Bytes>(export).await, Err(TransferFailure::Permanent(_))));
@@ -170,8 +169,7 @@ async fn activated_kept_copy_serves_the_changes_it_imported() {
 
 #[tokio::test]
 async fn standby_reads_back_test_chunk_and_keeps_position_on_bucket_deletion() {
-    let (source, standby) = TestCell::start_pair().await;
-    standby.catch_up(&source).await;
+    let (source, standby) = TestCell::start_caught_up_pair().await;
     let test_chunk = Chunk::new(random_body(8, 1_024));
     assert_eq!(standby.call_ok::<Chunk>(Call::WriteAndReadCanary(test_chunk.clone())).await, test_chunk);
 

@@ -122,8 +122,7 @@ async fn kept_copy_reuses_blob_of_object_moved_to_another_bucket() {
 
 #[tokio::test]
 async fn damaged_blob_is_not_reused() {
-    let (source, target) = TestCell::start_pair().await;
-    target.catch_up(&source).await;
+    let (source, target) = TestCell::start_caught_up_pair().await;
     let blob = target.object_record("large").layout.first_blob().expect("the object has a blob");
     target.corrupt_first_chunk();
     target.transfer_service.node.chunks.record_lost(chunk_id(blob, 0), false);
@@ -161,8 +160,7 @@ async fn blobs_of_discarded_copy_are_not_reused() {
 #[tokio::test]
 async fn page_is_rejected_if_blob_was_released_after_translation() {
     for key in ["large", "small"] {
-        let (source, target) = TestCell::start_pair().await;
-        target.catch_up(&source).await;
+        let (source, target) = TestCell::start_caught_up_pair().await;
         source.put_shared_object(BUCKET, "copy", source.object_record(key)).await;
 
         let transfer_page = target.next_decoded_page(&source).await;
