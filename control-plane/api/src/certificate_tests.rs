@@ -1,9 +1,11 @@
 //! Tests that invalid certificates are rejected. Each test changes one thing in a valid certificate.
 
 use super::*;
+use std::sync::LazyLock;
 
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 const NOW: Timestamp = Timestamp(1_800_000_000_000);
+static TRUSTED_KEY: LazyLock<VerifyingKey> = LazyLock::new(|| signing_key().verifying_key());
 
 fn signing_key() -> SigningKey {
     SigningKey::from_seed(&[7; 32])
@@ -48,14 +50,14 @@ fn statement() -> CertificateStatement {
 /// Verifies the certificate, with the expectations altered by `change`.
 fn verify_with<'a>(
     certificate: &Certificate,
-    key: &'a VerifyingKey,
+
     change: impl FnOnce(&mut ExpectedCertificate<'a>),
 ) -> Result<(), VerifyError> {
     let mut expected = ExpectedCertificate {
         blueprint_hash: "h1",
         build: "0.1.0",
         now: NOW,
-        trusted_key: key,
+        trusted_key: &TRUSTED_KEY,
         cell: None,
         profile_min: CertificationProfile::Quick,
         reference: None,
@@ -76,7 +78,7 @@ fn valid_certificate_survives_json_round_trip() {
     let certificate = statement().sign(&signing_key());
     let parsed = Certificate::parse(certificate.to_json().as_bytes()).expect("as written");
     assert_eq!(parsed, certificate);
-    assert_eq!(verify_with(&parsed, &signing_key().verifying_key(), |_| ()), Ok(()));
+    assert_eq!(verify_with(&parsed, |_| ()), Ok(()));
 }
 
 #[test]
@@ -96,7 +98,7 @@ fn any_change_after_signing_is_detected() {
     let mut malformed_signature = valid.clone();
     malformed_signature.signature.ed25519 = "x".into();
     for tampered in [changed_measurement, extended_expiry, changed_signature, malformed_signature] {
-        assert_eq!(verify_with(&tampered, &signing_key().verifying_key(), |_| ()), Err(VerifyError::Tampered));
+        assert_eq!(verify_with(&tampered, |_| ()), Err(VerifyError::Tampered));
     }
 
     let json = valid.to_json().replacen("\"version\": 1", "\"note\": 1, \"version\": 1", 1);
@@ -106,21 +108,20 @@ fn any_change_after_signing_is_detected() {
 #[test]
 fn certificate_signed_with_other_key_is_rejected() {
     let other_key = SigningKey::from_seed(&[8; 32]);
-    let error =
-        verify_with(&statement().sign(&other_key), &signing_key().verifying_key(), |_| ()).expect_err("another key");
+    let error = verify_with(&statement().sign(&other_key), |_| ()).expect_err("another key");
     assert_eq!(
         error,
         VerifyError::OtherKey { actual: other_key.verifying_key(), expected: signing_key().verifying_key() }
     );
     let mut forged = statement().sign(&other_key);
     forged.signature.key = signing_key().verifying_key();
-    assert_eq!(verify_with(&forged, &signing_key().verifying_key(), |_| ()), Err(VerifyError::Tampered));
+    assert_eq!(verify_with(&forged, |_| ()), Err(VerifyError::Tampered));
 }
 
 #[test]
 fn certificate_is_valid_only_between_issue_and_expiry() {
     let valid = statement().sign(&signing_key());
-    let verify_at = |now| verify_with(&valid, &signing_key().verifying_key(), |expected| expected.now = now);
+    let verify_at = |now| verify_with(&valid, |expected| expected.now = now);
     assert_eq!(verify_at(NOW.plus(DAY)), Err(VerifyError::Expired { ago_ms: 0 }));
     assert_eq!(verify_at(NOW.minus(DAY).minus(CLOCK_SKEW_MAX)), Ok(()));
     let before_issue = NOW.minus(DAY).minus(CLOCK_SKEW_MAX * 2);
@@ -132,29 +133,28 @@ fn mismatched_certificate_error_reports_the_mismatch() {
     let valid = statement().sign(&signing_key());
     let error_text = |result: Result<(), VerifyError>| result.expect_err("refused").to_string();
     assert_eq!(
-        error_text(verify_with(&valid, &signing_key().verifying_key(), |expected| expected.blueprint_hash = "h2")),
+        error_text(verify_with(&valid, |expected| expected.blueprint_hash = "h2")),
         "it was issued for another blueprint, dev (h1); expected h2"
     );
 
     assert_eq!(
-        error_text(verify_with(&valid, &signing_key().verifying_key(), |expected| expected.build = "0.2.0")),
+        error_text(verify_with(&valid, |expected| expected.build = "0.2.0")),
         "it was issued for another build, 0.1.0; expected 0.2.0"
     );
 
     let c2 = "c2".parse().expect("a valid name");
     assert_eq!(
-        error_text(verify_with(&valid, &signing_key().verifying_key(), |expected| expected.cell = Some(&c2))),
+        error_text(verify_with(&valid, |expected| expected.cell = Some(&c2))),
         "it was issued for another cell, c1; expected c2"
     );
 
     assert_eq!(
-        error_text(verify_with(&valid, &signing_key().verifying_key(), |expected| expected.profile_min =
-            CertificationProfile::Full)),
+        error_text(verify_with(&valid, |expected| expected.profile_min = CertificationProfile::Full)),
         "its profile is quick, but full is required"
     );
 
     let newer = sign_modified(|statement| statement.version = 2);
-    assert_eq!(verify_with(&newer, &signing_key().verifying_key(), |_| ()), Err(VerifyError::Version { actual: 2 }));
+    assert_eq!(verify_with(&newer, |_| ()), Err(VerifyError::Version { actual: 2 }));
 }
 
 #[test]
@@ -164,7 +164,7 @@ fn unmet_criterion_is_rejected_despite_recorded_verdict() {
         statement.criteria[4].passed = true;
     });
     assert_eq!(
-        verify_with(&failed, &signing_key().verifying_key(), |_| ()).expect_err("three requests failed").to_string(),
+        verify_with(&failed, |_| ()).expect_err("three requests failed").to_string(),
         "it failed in phase recovery: failed requests is 3, but must be at most 0"
     );
 }
@@ -173,10 +173,7 @@ fn unmet_criterion_is_rejected_despite_recorded_verdict() {
 fn missing_phase_is_rejected() {
     for phase in Phase::ALL {
         let incomplete = sign_modified(|statement| statement.criteria.retain(|criterion| criterion.phase != phase));
-        assert_eq!(
-            verify_with(&incomplete, &signing_key().verifying_key(), |_| ()),
-            Err(VerifyError::MissingPhase { phase })
-        );
+        assert_eq!(verify_with(&incomplete, |_| ()), Err(VerifyError::MissingPhase { phase }));
     }
 }
 
@@ -189,7 +186,7 @@ fn measurements_must_be_within_tolerance_of_reference() {
                 phase.measurements.values_mut().for_each(|value| *value = measured);
             }
         });
-        verify_with(&certificate, &signing_key().verifying_key(), |expected| {
+        verify_with(&certificate, |expected| {
             expected.reference = Some(ReferenceCertificate { statement: &reference, tolerance_percent: 10 });
         })
     };
@@ -211,7 +208,7 @@ fn measurements_must_be_within_tolerance_of_reference() {
     }
 
     let unmeasured = sign_modified(|statement| statement.phases.clear());
-    let result = verify_with(&unmeasured, &signing_key().verifying_key(), |expected| {
+    let result = verify_with(&unmeasured, |expected| {
         expected.reference = Some(ReferenceCertificate { statement: &reference, tolerance_percent: 10 });
     });
     assert!(matches!(result, Err(VerifyError::OutsideTolerance { actual: 0, .. })), "{result:?}");

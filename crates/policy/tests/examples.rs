@@ -34,6 +34,14 @@ struct TestCase {
     allowed: bool,
 }
 
+impl TestCase {
+    fn request(&self, owner: &str) -> AccessRequest<'_> {
+        let Self { caller, action, resource, .. } = self;
+        let resource_owner = owner.parse().expect("an account");
+        AccessRequest { caller, action, resource, resource_owner, condition_values: self }
+    }
+}
+
 impl ConditionValueSource for TestCase {
     fn get(&self, key: &Key) -> Vec<Cow<'_, str>> {
         self.values.iter().filter(|(candidate, _)| candidate == key).map(|(_, value)| value.as_str().into()).collect()
@@ -96,10 +104,7 @@ fn bucket_policy(example: &Example, case: &TestCase) -> Option<Policy> {
 }
 
 fn evaluate(case: &TestCase, identity: &[&Policy], resource: Option<&Policy>) -> (bool, DecisionReason) {
-    let TestCase { caller, action, resource: arn, .. } = case;
-    let owner = OWNER_ACCOUNT.parse().expect("an account");
-    let request = AccessRequest { caller, action, resource: arn, resource_owner: owner, condition_values: case };
-    let decision = decide(&request, Policies { identity, session: None, resource });
+    let decision = decide(&case.request(OWNER_ACCOUNT), Policies { identity, session: None, resource });
     (decision.allowed, decision.reason)
 }
 
@@ -186,14 +191,7 @@ fn session_is_limited_by_its_session_policy() {
         (&allow_all, &deny_one_object, "s3:GetObject b/x", true),
     ] {
         let case = parse_case(&format!("{OWNER_ACCOUNT}:role/r/s1 {line}: no"));
-        let TestCase { caller, action, resource, .. } = &case;
-        let request = AccessRequest {
-            caller,
-            action,
-            resource,
-            resource_owner: OWNER_ACCOUNT.parse().expect("an account"),
-            condition_values: &case,
-        };
+        let request = case.request(OWNER_ACCOUNT);
         for optional_bucket_policy in [None, Some(&bucket_policy)] {
             let decision = decide(
                 &request,
@@ -210,7 +208,6 @@ fn session_policy_does_not_limit_direct_bucket_grant_to_session() {
     let allow_other_bucket = make_policy((false, 3, 4));
     let deny_this_bucket = build_identity_policy(&[(false, 3, 4), (true, 3, 1)]).expect("statements");
     let case = parse_case(&format!("{OWNER_ACCOUNT}:role/r/s1 s3:GetObject b/a: no"));
-    let TestCase { caller, action, resource, .. } = &case;
 
     for (principal, session_policy, owner, expected) in [
         ("sts::111122223333:assumed-role/r/s1", &allow_other_bucket, OWNER_ACCOUNT, true),
@@ -223,13 +220,7 @@ fn session_policy_does_not_limit_direct_bucket_grant_to_session() {
             r#"{{"Statement":{{"Effect":"Allow","Principal":{{"AWS":"arn:aws:{principal}"}},"Action":"s3:*","Resource":"arn:aws:s3:::b/*"}}}}"#
         );
         let bucket_policy = Policy::for_bucket(&bucket_document, "b").expect("valid");
-        let request = AccessRequest {
-            caller,
-            action,
-            resource,
-            resource_owner: owner.parse().expect("an account"),
-            condition_values: &case,
-        };
+        let request = case.request(owner);
         let decision =
             decide(&request, Policies { identity: &[], session: Some(session_policy), resource: Some(&bucket_policy) });
         assert_eq!(decision.allowed, expected, "{principal} {owner}: {:?}", decision.reason);

@@ -158,6 +158,15 @@ impl TestFleet {
     }
 }
 
+fn zone_with_challenge(value: Option<&str>, target: Option<&str>) -> DnsZone {
+    DnsZone {
+        zone: "zone.test".into(),
+        name_servers: vec!["ns.test".into()],
+        acme_challenge: value.map(Into::into),
+        acme_challenge_cname: target.map(Into::into),
+    }
+}
+
 #[tokio::test(start_paused = true)]
 async fn failed_node_is_omitted_within_ten_seconds_and_returns_on_recovery() {
     for fault in [Fault::Dead, Fault::Hung, Fault::NotReady, Fault::AddressReused] {
@@ -249,12 +258,7 @@ async fn acme_challenge_is_served_as_text_or_alias() {
         (Some("Digest"), None, ["TXT Digest", ""]),
         (Some("Digest"), Some("_acme-challenge.other.test"), [alias, alias]),
     ] {
-        let definition = DnsZone {
-            zone: "zone.test".into(),
-            name_servers: vec!["ns.test".into()],
-            acme_challenge: value.map(Into::into),
-            acme_challenge_cname: target.map(Into::into),
-        };
+        let definition = zone_with_challenge(value, target);
         fleet.authority.zone.set(Zone::new(&definition, Some(fleet.authority.clock.now())).expect("a zone"));
 
         let answers = [RecordType::TXT, RecordType::A].map(|record_type| {
@@ -279,12 +283,7 @@ async fn outdated_acme_challenge_is_not_served() {
         (Some("Digest"), None, ResponseCode::ServFail),
         (None, Some("_acme-challenge.other.test"), ResponseCode::NoError),
     ] {
-        let definition = DnsZone {
-            zone: "zone.test".into(),
-            name_servers: vec!["ns.test".into()],
-            acme_challenge: value.map(Into::into),
-            acme_challenge_cname: target.map(Into::into),
-        };
+        let definition = zone_with_challenge(value, target);
         fleet.authority.zone.set(Zone::new(&definition, None).expect("a zone"));
         assert_eq!(response_code(), expected, "a saved zone");
 

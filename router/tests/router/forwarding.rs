@@ -2,9 +2,9 @@
 //! contacting a cell.
 
 use crate::support::{
-    ACCESS_KEY_ID, FakeControlPlane, FakeNode, NodeAction, OTHER_ACCESS_KEY_ID, RouterFixture,
-    add_cell_with_other_account, body_text, build_routing_table, connect, raw_request_head, send, send_as, send_raw,
-    start_router, test_account_id, wait_until,
+    ACCESS_KEY_ID, FakeNode, NodeAction, OTHER_ACCESS_KEY_ID, RouterFixture, add_cell_with_other_account, body_text,
+    build_routing_table, connect, header_values, raw_request_head, send, send_as, send_raw, start_router,
+    start_router_for, test_account_id, wait_until,
 };
 use bulkhead_model::{headers, routing::RoutingChange};
 use bulkhead_service::client::{Body, full_body};
@@ -49,9 +49,7 @@ async fn signer_cell_issues_voucher_for_key_unknown_to_bucket_cell() {
     let signer_node = FakeNode::start().await;
     let mut table = build_routing_table(1, ("c1", 1), &[("c1", &[&bucket_owner_node])]);
     add_cell_with_other_account(&mut table, "c2", &[signer_node.address]);
-    let control_plane = FakeControlPlane::start(table).await;
-    let dir = tempfile::tempdir().expect("a temporary directory");
-    let router = start_router(dir.path(), control_plane.address()).await;
+    let (router, _control_plane, _dir) = start_router_for(table).await;
     let get =
         |target: &'static str| send_as(OTHER_ACCESS_KEY_ID, router.s3_address(), Method::GET, target, full_body(""));
 
@@ -69,29 +67,14 @@ async fn signer_cell_issues_voucher_for_key_unknown_to_bucket_cell() {
     }
 
     let credential_scope = format!("{OTHER_ACCESS_KEY_ID}/20261120/us-east-1/s3/aws4_request");
-    let voucher_requests: Vec<_> = signer_node
-        .received_requests()
-        .iter()
-        .map(|received| received.header(headers::KEY_VOUCHER_REQUEST).map(str::to_owned))
-        .collect();
-
+    let voucher_requests = header_values(&signer_node.received_requests(), headers::KEY_VOUCHER_REQUEST);
     assert_eq!(voucher_requests, vec![Some(credential_scope.clone()); 3], "each request needs its own voucher");
 
-    let vouchers: Vec<_> = bucket_owner_node
-        .received_requests()
-        .iter()
-        .map(|received| received.header(headers::KEY_VOUCHER).map(str::to_owned))
-        .collect();
+    let vouchers = header_values(&bucket_owner_node.received_requests(), headers::KEY_VOUCHER);
     assert_eq!(vouchers, [Some(credential_scope.clone()), Some(credential_scope)]);
 
     assert_eq!(send(router.s3_address(), Method::GET, "/bucket/d", full_body("")).await.status(), StatusCode::OK);
-    assert_eq!(
-        bucket_owner_node
-            .received_requests()
-            .pop()
-            .and_then(|received| received.header(headers::KEY_VOUCHER).map(str::to_owned)),
-        None
-    );
+    assert_eq!(header_values(&bucket_owner_node.received_requests(), headers::KEY_VOUCHER).pop().flatten(), None);
 }
 
 /// A body of unknown length that consists of `frame_count` frames of 64 KiB.
@@ -163,8 +146,7 @@ async fn request_is_not_forwarded_until_its_body_starts() {
 
 #[tokio::test]
 async fn early_rejection_reaches_client_waiting_for_100_continue() {
-    let fixture = RouterFixture::start(3).await;
-    fixture.enqueue_on_all(&NodeAction::Reject(StatusCode::FORBIDDEN));
+    let fixture = RouterFixture::start_with_first_action(3, &NodeAction::Reject(StatusCode::FORBIDDEN)).await;
     let mut stream = connect(fixture.router.s3_address()).await;
     let head = raw_request_head("PUT", "/bucket/k", "Expect: 100-continue\r\nContent-Length: 1000000\r\n");
     let response = send_raw(&mut stream, head.as_bytes(), "refused by the cell").await;

@@ -4,12 +4,12 @@
 use crate::support::{
     ACCESS_KEY_ID, FakeControlPlane, FakeNode, MisbehavingNode, Misbehavior, NodeAction, OTHER_ACCESS_KEY_ID,
     RouterFixture, TIMEOUT, add_cell_with_other_account, body_text, build_routing_table, connect, connect_from,
-    raw_request_head, send, send_as, start_router, wait_until,
+    raw_request_head, send, send_as, start_router_for, wait_until,
 };
 use bulkhead_model::headers;
 use bulkhead_router::{RunningRouter, limits};
 use bulkhead_service::{
-    client::{Client, full_body},
+    client::{Body, Client, full_body},
     env::Clock,
 };
 use futures::{
@@ -17,7 +17,7 @@ use futures::{
     future::{join, join_all},
     poll, stream,
 };
-use http::{Method, StatusCode, header};
+use http::{Method, Request, StatusCode, header};
 use std::{collections::HashMap, sync::Arc, time::Duration};
 use tempfile::TempDir;
 use tokio::{io::AsyncWriteExt as _, sync::Semaphore, time::timeout};
@@ -48,9 +48,7 @@ impl TwoCellFixture {
             &faulty_nodes.iter().map(|node| node.address).collect::<Vec<_>>(),
         );
 
-        let control_plane = FakeControlPlane::start(table).await;
-        let dir = tempfile::tempdir().expect("a temporary directory");
-        let router = start_router(dir.path(), control_plane.address()).await;
+        let (router, control_plane, dir) = start_router_for(table).await;
         Self { router, healthy_nodes, faulty_nodes, _control_plane: control_plane, _dir: dir }
     }
 
@@ -58,6 +56,13 @@ impl TwoCellFixture {
         let response = send_as(access_key_id, self.router.s3_address(), method, "/", full_body("")).await;
         (response.status(), body_text(&response))
     }
+}
+
+fn signed_request(client: &Client, fixture: &RouterFixture, method: Method, body: &'static str) -> Request<Body> {
+    let address = fixture.router.s3_address();
+    let mut request = client.build_request(method, address, "/bucket/k", full_body(body)).expect("a target");
+    request.headers_mut().insert(header::AUTHORIZATION, format!("AWS {ACCESS_KEY_ID}:0").parse().expect("a value"));
+    request
 }
 
 #[tokio::test]
@@ -231,9 +236,7 @@ async fn long_copy_does_not_make_its_node_look_slow() {
     fixture.enqueue_on_all(&NodeAction::WaitForPermit(Arc::clone(&permits)));
 
     let client = Client::new(None, None);
-    let mut request =
-        client.build_request(Method::PUT, fixture.router.s3_address(), "/bucket/k", full_body("")).expect("a target");
-    request.headers_mut().insert(header::AUTHORIZATION, format!("AWS {ACCESS_KEY_ID}:0").parse().expect("a value"));
+    let mut request = signed_request(&client, &fixture, Method::PUT, "");
     request.headers_mut().insert("x-amz-copy-source", "/bucket/other".parse().expect("a value"));
 
     let mut copy = std::pin::pin!(client.call(request, TIMEOUT, 1 << 20));
@@ -369,10 +372,7 @@ async fn router_throttles_rejected_writes_until_cell_accepts_again() {
 
     let client = Client::new(None, None);
     let put = async || {
-        let mut request = client
-            .build_request(Method::PUT, fixture.router.s3_address(), "/bucket/k", full_body("hello"))
-            .expect("a target");
-        request.headers_mut().insert(header::AUTHORIZATION, format!("AWS {ACCESS_KEY_ID}:0").parse().expect("a value"));
+        let request = signed_request(&client, &fixture, Method::PUT, "hello");
         client.call(request, TIMEOUT, 1 << 20).await.expect("a response, on a connection that stays usable")
     };
 
@@ -460,10 +460,7 @@ async fn failing_cell_gets_at_most_ten_percent_extra_attempts() {
     let started_at = Clock::system().now();
     let client = Client::new(None, None);
     let send_request = |_| async {
-        let mut request = client
-            .build_request(Method::GET, fixture.router.s3_address(), "/bucket/k", full_body(""))
-            .expect("a target");
-        request.headers_mut().insert(header::AUTHORIZATION, format!("AWS {ACCESS_KEY_ID}:0").parse().expect("a value"));
+        let request = signed_request(&client, &fixture, Method::GET, "");
         client.call(request, TIMEOUT, 1 << 20).await.expect("a response");
     };
 

@@ -1,8 +1,8 @@
 //! Tests MinIO's health checks and the routing of its admin API, with and without a bucket named `minio`.
 
 use crate::support::{
-    ACCESS_KEY_ID, EndpointFixture, FakeControlPlane, FakeNode, NodeAction, RouterFixture, add_cell_with_other_account,
-    build_routing_table, connect, send_raw, start_router,
+    ACCESS_KEY_ID, EndpointFixture, FakeNode, NodeAction, RouterFixture, add_cell_with_other_account,
+    build_routing_table, connect, send_raw, start_router_for,
 };
 use bulkhead_model::AccountId;
 use http::StatusCode;
@@ -58,9 +58,7 @@ async fn existing_bucket_gets_all_requests_except_those_of_the_admin_client() {
     add_cell_with_other_account(&mut table, "c2", &[bucket_node.address]);
     table.buckets.insert("minio".into(), AccountId::new(AccountId::FIRST + 1).expect("in range"));
 
-    let control_plane = FakeControlPlane::start(table).await;
-    let dir = tempfile::tempdir().expect("a directory");
-    let router = start_router(dir.path(), control_plane.address()).await;
+    let (router, _control_plane, _dir) = start_router_for(table).await;
     let address = router.s3_address();
 
     for (target, cell_status, expected) in [

@@ -2,11 +2,11 @@
 //! listener.
 
 use crate::{
-    support::{RouterFixture, any_port, connect_from, raw_request_head, send_raw, start_router_with},
-    tls::{tls_handshake, write_certificate},
+    support::{RouterFixture, connect_from, raw_request_head, send_raw},
+    tls::{start_tls_router, tls_handshake},
 };
 use bulkhead_model::headers;
-use bulkhead_router::{RunningRouter, config::S3Tls, proxies::TrustedProxies};
+use bulkhead_router::{RunningRouter, proxies::TrustedProxies};
 use bulkhead_service::tls::TlsFiles;
 use tempfile::TempDir;
 use tokio::io::AsyncWriteExt as _;
@@ -24,17 +24,9 @@ struct ProxyFixture {
 impl ProxyFixture {
     async fn new(proxies_toml: &str, redirects_to_https: bool) -> Self {
         let router_fixture = RouterFixture::start(1).await;
-        let dir = tempfile::tempdir().expect("a temporary directory");
-        let tls_files = write_certificate(dir.path());
-        let tls = S3Tls {
-            listen: any_port(),
-            certificates: vec![tls_files.clone()],
-            acme: None,
-            redirect: redirects_to_https,
-            http2: false,
-        };
         let proxies: TrustedProxies = toml::from_str(proxies_toml).expect("valid");
-        let router = start_router_with(dir.path(), router_fixture.control_plane.address(), Some(tls), proxies).await;
+        let (router, tls_files, dir) =
+            start_tls_router(&router_fixture, |tls| tls.redirect = redirects_to_https, proxies).await;
         Self { router_fixture, router, tls_files, _dir: dir }
     }
 

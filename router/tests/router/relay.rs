@@ -1,8 +1,8 @@
 //! Tests requests that a cell endpoint (a node's own S3 listener) cannot serve and relays to a router.
 
 use crate::support::{
-    EndpointFixture, FakeControlPlane, FakeNode, MisbehavingNode, Misbehavior, NodeAction, TIMEOUT, any_port,
-    body_text, build_routing_table, connect, raw_request_head, send_raw, start_router, wait_until,
+    EndpointFixture, FakeNode, MisbehavingNode, Misbehavior, NodeAction, TIMEOUT, any_port, body_text,
+    build_routing_table, connect, raw_request_head, send_raw, start_router_for, wait_until,
 };
 use bulkhead_model::headers;
 use bulkhead_router::limits;
@@ -146,10 +146,8 @@ async fn dead_unresponsive_and_older_routers_are_skipped() {
 #[tokio::test]
 async fn router_with_stale_table_is_used_only_as_last_resort() {
     let fixture = EndpointFixture::start().await;
-    let dir = tempfile::tempdir().expect("a directory");
-    let partitioned_control_plane =
-        FakeControlPlane::start(build_routing_table(1, ("c1", 1), &[("c1", &[&fixture.c1_node])])).await;
-    let stale_router = start_router(dir.path(), partitioned_control_plane.address()).await;
+    let table = build_routing_table(1, ("c1", 1), &[("c1", &[&fixture.c1_node])]);
+    let (stale_router, partitioned_control_plane, _dir) = start_router_for(table).await;
     partitioned_control_plane.force_hanging_full_fetch().await;
     stale_router.routing_table.set_up_to_date(false);
     fixture.route_account_to_c2().await;

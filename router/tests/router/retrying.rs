@@ -1,8 +1,8 @@
 //! Tests when the router retries a request, and when it must not.
 
 use crate::support::{
-    ACCESS_KEY_ID, FakeNode, NodeAction, RouterFixture, TIMEOUT, body_text, build_routing_table, connect, send_raw,
-    test_account_id, wait_until,
+    ACCESS_KEY_ID, FakeNode, NodeAction, RouterFixture, TIMEOUT, body_text, build_routing_table, connect,
+    header_values, send_raw, test_account_id, wait_until,
 };
 use bulkhead_model::headers;
 use bulkhead_router::limits;
@@ -19,21 +19,21 @@ fn large_body() -> Vec<u8> {
 
 /// Asserts that all attempts had the same request id, and returns it.
 fn assert_single_request_id(fixture: &RouterFixture) -> String {
-    let mut ids: Vec<_> = fixture
-        .received_requests()
-        .iter()
-        .map(|request| request.header(headers::REQUEST_ID).map(str::to_owned))
-        .collect();
+    let mut ids = header_values(&fixture.received_requests(), headers::REQUEST_ID);
     ids.dedup();
     assert_eq!(ids.len(), 1, "{ids:?}");
     ids.remove(0).expect("an id")
 }
 
+fn move_account_to_new_cell(fixture: &RouterFixture, new_cell_node: &FakeNode) {
+    let table = build_routing_table(2, ("c2", 2), &[("c1", &[&fixture.nodes[0]]), ("c2", &[new_cell_node])]);
+    fixture.control_plane.replace_table(table);
+}
+
 #[tokio::test]
 async fn unexecuted_write_is_retried_on_another_node_with_same_id() {
     for body in [SMALL_BODY.as_bytes().to_vec(), large_body()] {
-        let fixture = RouterFixture::start(2).await;
-        fixture.enqueue_on_all(&NodeAction::NotExecuted);
+        let fixture = RouterFixture::start_with_first_action(2, &NodeAction::NotExecuted).await;
         let response = fixture.send(Method::PUT, "/bucket/k", body.clone()).await;
         assert_eq!((response.status(), response.body().len()), (StatusCode::OK, body.len()));
         assert_eq!(fixture.received_requests().len(), 3, "each node rejected the write once");
@@ -43,8 +43,7 @@ async fn unexecuted_write_is_retried_on_another_node_with_same_id() {
 
 #[tokio::test]
 async fn small_write_is_retried_with_same_id_after_lost_connection() {
-    let fixture = RouterFixture::start(1).await;
-    fixture.enqueue_on_all(&NodeAction::CloseDuringBody);
+    let fixture = RouterFixture::start_with_first_action(1, &NodeAction::CloseDuringBody).await;
     let response = fixture.send(Method::PUT, "/bucket/k", SMALL_BODY).await;
     assert_eq!((response.status(), body_text(&response).as_str()), (StatusCode::OK, SMALL_BODY));
     assert_single_request_id(&fixture);
@@ -53,8 +52,7 @@ async fn small_write_is_retried_with_same_id_after_lost_connection() {
 #[tokio::test]
 async fn sqs_message_is_retried_as_write_even_if_large_or_in_url() {
     for (method, body) in [("POST", large_body()), ("GET", Vec::new())] {
-        let fixture = RouterFixture::start(1).await;
-        fixture.enqueue_on_all(&NodeAction::OutcomeUnknown);
+        let fixture = RouterFixture::start_with_first_action(1, &NodeAction::OutcomeUnknown).await;
         let authorization_header =
             format!("Authorization: AWS4-HMAC-SHA256 Credential={ACCESS_KEY_ID}/20260101/us-east-1/sqs/aws4_request");
         let head = format!(
@@ -105,14 +103,10 @@ async fn retry_has_unknown_outcome_header_if_earlier_attempt_may_have_executed()
         (Method::PUT, NodeAction::NotExecuted, false),
         (Method::GET, NodeAction::CloseDuringBody, false),
     ] {
-        let fixture = RouterFixture::start(1).await;
-        fixture.enqueue_on_all(&action);
+        let fixture = RouterFixture::start_with_first_action(1, &action).await;
         assert_eq!(fixture.send(method.clone(), "/bucket/k", SMALL_BODY).await.status(), StatusCode::OK);
-        let unknown_outcome_flags: Vec<bool> = fixture
-            .received_requests()
-            .iter()
-            .map(|request| request.header(headers::RETRY_OF_UNKNOWN_OUTCOME).is_some())
-            .collect();
+        let values = header_values(&fixture.received_requests(), headers::RETRY_OF_UNKNOWN_OUTCOME);
+        let unknown_outcome_flags: Vec<bool> = values.iter().map(Option::is_some).collect();
         assert_eq!(unknown_outcome_flags, [false, expected], "{method} {action:?}");
     }
 }
@@ -122,8 +116,7 @@ async fn request_is_not_retried_after_two_lost_connections() {
     for (method, expected) in
         [(Method::PUT, StatusCode::INTERNAL_SERVER_ERROR), (Method::GET, StatusCode::SERVICE_UNAVAILABLE)]
     {
-        let fixture = RouterFixture::start(3).await;
-        fixture.enqueue_on_all(&NodeAction::CloseDuringBody);
+        let fixture = RouterFixture::start_with_first_action(3, &NodeAction::CloseDuringBody).await;
         assert_eq!(fixture.send(method, "/bucket/k", SMALL_BODY).await.status(), expected);
         let attempts_per_node: Vec<usize> = fixture.nodes.iter().map(|node| node.received_requests().len()).collect();
         assert_eq!(attempts_per_node.iter().sum::<usize>(), 2, "{attempts_per_node:?}");
@@ -133,8 +126,7 @@ async fn request_is_not_retried_after_two_lost_connections() {
 
 #[tokio::test]
 async fn partly_sent_large_write_is_not_retried_and_has_unknown_outcome() {
-    let fixture = RouterFixture::start(2).await;
-    fixture.enqueue_on_all(&NodeAction::CloseDuringBody);
+    let fixture = RouterFixture::start_with_first_action(2, &NodeAction::CloseDuringBody).await;
     let response = fixture.send(Method::PUT, "/bucket/k", large_body()).await;
     assert_eq!(response.status(), StatusCode::INTERNAL_SERVER_ERROR);
     assert!(body_text(&response).contains("<Code>InternalError</Code>"));
@@ -143,8 +135,7 @@ async fn partly_sent_large_write_is_not_retried_and_has_unknown_outcome() {
 
 #[tokio::test]
 async fn small_write_with_unknown_outcome_is_retried_with_same_id() {
-    let fixture = RouterFixture::start(2).await;
-    fixture.enqueue_on_all(&NodeAction::OutcomeUnknown);
+    let fixture = RouterFixture::start_with_first_action(2, &NodeAction::OutcomeUnknown).await;
     let response = fixture.send(Method::PUT, "/bucket/k", SMALL_BODY).await;
     assert_eq!((response.status(), body_text(&response).as_str()), (StatusCode::OK, SMALL_BODY));
     assert_eq!(fixture.received_requests().len(), 3, "each node reported an unknown outcome once");
@@ -153,8 +144,7 @@ async fn small_write_with_unknown_outcome_is_retried_with_same_id() {
 
 #[tokio::test]
 async fn large_write_with_unknown_outcome_is_not_retried_and_returns_500() {
-    let fixture = RouterFixture::start(2).await;
-    fixture.enqueue_on_all(&NodeAction::OutcomeUnknown);
+    let fixture = RouterFixture::start_with_first_action(2, &NodeAction::OutcomeUnknown).await;
     let response = fixture.send(Method::PUT, "/bucket/k", large_body()).await;
     assert_eq!(response.status(), StatusCode::INTERNAL_SERVER_ERROR);
     assert!(!response.headers().contains_key(headers::OUTCOME_UNKNOWN));
@@ -182,8 +172,7 @@ async fn large_writes_avoid_a_node_that_failed_one() {
 
 #[tokio::test]
 async fn large_write_is_retried_if_connection_is_lost_before_body() {
-    let fixture = RouterFixture::start(1).await;
-    fixture.enqueue_on_all(&NodeAction::CloseBeforeBody);
+    let fixture = RouterFixture::start_with_first_action(1, &NodeAction::CloseBeforeBody).await;
     let response = fixture.send(Method::PUT, "/bucket/k", large_body()).await;
     assert_eq!((response.status(), response.body().len()), (StatusCode::OK, 1 << 20));
 }
@@ -330,8 +319,7 @@ async fn exhausted_retry_budget_returns_the_cell_error() {
 async fn ordinary_error_response_is_never_retried() {
     for status in [StatusCode::INTERNAL_SERVER_ERROR, StatusCode::SERVICE_UNAVAILABLE, StatusCode::PRECONDITION_FAILED]
     {
-        let fixture = RouterFixture::start(3).await;
-        fixture.enqueue_on_all(&NodeAction::Reject(status));
+        let fixture = RouterFixture::start_with_first_action(3, &NodeAction::Reject(status)).await;
         let response = fixture.send(Method::PUT, "/bucket/k", SMALL_BODY).await;
         assert_eq!((response.status(), body_text(&response).as_str()), (status, "refused by the cell"));
         assert_eq!(fixture.received_requests().len(), 1);
@@ -343,11 +331,7 @@ async fn request_follows_moved_account() {
     let fixture = RouterFixture::start(1).await;
     let new_cell_node = FakeNode::start().await;
     fixture.nodes[0].set_default_action(NodeAction::AccountMoved);
-    fixture.control_plane.replace_table(build_routing_table(
-        2,
-        ("c2", 2),
-        &[("c1", &[&fixture.nodes[0]]), ("c2", &[&new_cell_node])],
-    ));
+    move_account_to_new_cell(&fixture, &new_cell_node);
 
     let response = fixture.send(Method::PUT, "/bucket/k", SMALL_BODY).await;
     assert_eq!((response.status(), body_text(&response).as_str()), (StatusCode::OK, SMALL_BODY));
@@ -379,11 +363,7 @@ async fn possibly_executed_write_is_resolved_at_old_cell_before_new_cell() {
 
     let move_account = async {
         wait_until(|| old_cell_node.received_requests().len() >= 2).await;
-        fixture.control_plane.replace_table(build_routing_table(
-            2,
-            ("c2", 2),
-            &[("c1", &[old_cell_node]), ("c2", &[&new_cell_node])],
-        ));
+        move_account_to_new_cell(&fixture, &new_cell_node);
         // Wait until the router has the new table, by sending a read that cannot succeed before then.
         assert_eq!(fixture.send(Method::GET, "/bucket/k", "").await.status(), StatusCode::OK);
         // Simulate that the first attempt was executed after all: the old cell now returns its recorded outcome.

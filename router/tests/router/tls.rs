@@ -2,13 +2,14 @@
 
 use crate::support::{ACCESS_KEY_ID, RouterFixture, any_port, connect, raw_request_head, send_raw, start_router_with};
 use bulkhead_model::headers;
-use bulkhead_router::{config::S3Tls, proxies::TrustedProxies};
+use bulkhead_router::{RunningRouter, config::S3Tls, proxies::TrustedProxies};
 use bulkhead_service::{
     Env,
     tls::{TlsFiles, crypto_provider},
 };
 use rcgen::{CertificateParams, KeyPair};
 use std::{fs, io, path::Path, sync::Arc};
+use tempfile::TempDir;
 use tokio::net::TcpStream;
 use tokio_rustls::{
     TlsConnector,
@@ -45,14 +46,25 @@ pub async fn tls_handshake(stream: TcpStream, tls_files: &TlsFiles) -> io::Resul
     TlsConnector::from(Arc::new(config)).connect(name, stream).await
 }
 
+/// Starts another router for the cell of `fixture`, with a TLS listener whose settings `configure` may change.
+pub async fn start_tls_router(
+    fixture: &RouterFixture,
+    configure: impl FnOnce(&mut S3Tls),
+    proxies: TrustedProxies,
+) -> (RunningRouter, TlsFiles, TempDir) {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let files = write_certificate(dir.path());
+    let mut tls =
+        S3Tls { listen: any_port(), certificates: vec![files.clone()], acme: None, redirect: false, http2: false };
+    configure(&mut tls);
+    let router = start_router_with(dir.path(), fixture.control_plane.address(), Some(tls), proxies).await;
+    (router, files, dir)
+}
+
 #[tokio::test]
 async fn cell_gets_tls_version_from_router_and_not_from_client() {
     let fixture = RouterFixture::start(1).await;
-    let dir = tempfile::tempdir().expect("a temporary directory");
-    let files = write_certificate(dir.path());
-    let tls = S3Tls { listen: any_port(), certificates: vec![files.clone()], acme: None, redirect: true, http2: false };
-    let router =
-        start_router_with(dir.path(), fixture.control_plane.address(), Some(tls), TrustedProxies::default()).await;
+    let (router, files, _dir) = start_tls_router(&fixture, |tls| tls.redirect = true, TrustedProxies::default()).await;
     let address = router.s3_tls_address().expect("the TLS listener is configured");
 
     let mut stream = tls_handshake(connect(address).await, &files).await.expect("the certificate is trusted");
@@ -88,11 +100,7 @@ async fn cell_gets_tls_version_from_router_and_not_from_client() {
 #[tokio::test]
 async fn http2_is_negotiated_if_enabled_and_request_is_forwarded() {
     let fixture = RouterFixture::start(1).await;
-    let dir = tempfile::tempdir().expect("a temporary directory");
-    let files = write_certificate(dir.path());
-    let tls = S3Tls { listen: any_port(), certificates: vec![files.clone()], acme: None, redirect: false, http2: true };
-    let router =
-        start_router_with(dir.path(), fixture.control_plane.address(), Some(tls), TrustedProxies::default()).await;
+    let (router, files, _dir) = start_tls_router(&fixture, |tls| tls.http2 = true, TrustedProxies::default()).await;
     let stream = tls_handshake(connect(router.s3_tls_address().expect("it listens")).await, &files)
         .await
         .expect("it is trusted");

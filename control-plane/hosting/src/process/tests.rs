@@ -7,7 +7,8 @@ use bulkhead_service::env::Clock;
 use std::{collections::BTreeMap, fs};
 use tempfile::TempDir;
 
-fn manager_and_sleep_spec(dir: &TempDir) -> (ProcessManager, ProcessSpec) {
+fn manager_and_sleep_spec() -> (TempDir, ProcessManager, ProcessSpec) {
+    let dir = tempfile::tempdir().expect("a temporary directory");
     let spec = ProcessSpec {
         name: "c1-1".into(),
         role: ProcessRole::Cell,
@@ -19,17 +20,13 @@ fn manager_and_sleep_spec(dir: &TempDir) -> (ProcessManager, ProcessSpec) {
         log_file: dir.path().join("logs/c1-1"),
     };
 
-    (ProcessManager::new(dir.path().join("run")), spec)
-}
-
-fn temp_dir() -> TempDir {
-    tempfile::tempdir().expect("a temporary directory")
+    let manager = ProcessManager::new(dir.path().join("run"));
+    (dir, manager, spec)
 }
 
 #[tokio::test]
 async fn process_is_started_once_and_found_by_another_manager() {
-    let dir = temp_dir();
-    let (manager, spec) = manager_and_sleep_spec(&dir);
+    let (dir, manager, spec) = manager_and_sleep_spec();
     assert_eq!(manager.start(&spec, OperatorStopPolicy::LeaveStopped).expect("started"), StartOutcome::Started);
 
     let original = manager.get("c1-1").expect("recorded");
@@ -46,8 +43,7 @@ async fn process_is_started_once_and_found_by_another_manager() {
 
 #[tokio::test]
 async fn process_without_recorded_pid_is_found_and_stopped() {
-    let dir = temp_dir();
-    let (manager, spec) = manager_and_sleep_spec(&dir);
+    let (dir, manager, spec) = manager_and_sleep_spec();
     manager.start(&spec, OperatorStopPolicy::LeaveStopped).expect("started");
 
     let original = manager.get("c1-1").expect("recorded");
@@ -66,8 +62,7 @@ async fn process_without_recorded_pid_is_found_and_stopped() {
 
 #[tokio::test]
 async fn process_stopped_by_operator_stays_stopped_until_started() {
-    let dir = temp_dir();
-    let (manager, spec) = manager_and_sleep_spec(&dir);
+    let (_dir, manager, spec) = manager_and_sleep_spec();
     manager.start(&spec, OperatorStopPolicy::LeaveStopped).expect("started");
     manager.stop("c1-1", StopMode::Graceful, &Clock::system()).await.expect("stopped");
     assert_eq!(
@@ -86,8 +81,7 @@ async fn process_stopped_by_operator_stays_stopped_until_started() {
 
 #[tokio::test]
 async fn other_process_with_reused_pid_is_never_signalled() {
-    let dir = temp_dir();
-    let (manager, spec) = manager_and_sleep_spec(&dir);
+    let (_dir, manager, spec) = manager_and_sleep_spec();
     manager.start(&spec, OperatorStopPolicy::LeaveStopped).expect("started");
 
     let record = manager.get("c1-1").expect("recorded");
@@ -102,8 +96,7 @@ async fn other_process_with_reused_pid_is_never_signalled() {
 
 #[tokio::test]
 async fn errors_name_missing_program_and_list_known_processes() {
-    let dir = temp_dir();
-    let (manager, spec) = manager_and_sleep_spec(&dir);
+    let (_dir, manager, spec) = manager_and_sleep_spec();
     let missing_program = ProcessSpec { argv: vec!["/nowhere/bulkhead-cell".into()], ..spec.clone() };
     let error = manager.start(&missing_program, OperatorStopPolicy::LeaveStopped).expect_err("absent").to_string();
     assert!(error.contains("c1-1 cannot be started (/nowhere/bulkhead-cell)"), "{error}");

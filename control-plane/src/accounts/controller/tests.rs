@@ -28,9 +28,11 @@ async fn reserve_account(fixture: &ControlPlaneFixture) {
     fixture.propose(Command::CreateAccount(command)).await;
 }
 
-async fn create_active_account(fixture: &ControlPlaneFixture) {
-    reserve_account(fixture).await;
+async fn start_with_active_account() -> ControlPlaneFixture {
+    let fixture = ControlPlaneFixture::start().await;
+    reserve_account(&fixture).await;
     fixture.propose(Command::ActivateAccount { account: account_id(0), key: key_id(1) }).await;
+    fixture
 }
 
 async fn run_account_controller(fixture: &ControlPlaneFixture) {
@@ -76,8 +78,7 @@ async fn interrupted_creation_is_undone_only_after_creation_timeout() {
 
 #[tokio::test]
 async fn interrupted_deletion_finishes_once_cell_accepts_calls_again() {
-    let fixture = ControlPlaneFixture::start().await;
-    create_active_account(&fixture).await;
+    let fixture = start_with_active_account().await;
     fixture.fake_cell.lock().accounts.insert(account_id(0));
     fixture.propose(Command::BeginDeleteAccount { account: account_id(0) }).await;
     fixture.fake_cell.lock().forced_status = Some(StatusCode::FORBIDDEN);
@@ -91,8 +92,7 @@ async fn interrupted_deletion_finishes_once_cell_accepts_calls_again() {
 
 #[tokio::test]
 async fn interrupted_key_creation_or_deletion_removes_key_everywhere() {
-    let fixture = ControlPlaneFixture::start().await;
-    create_active_account(&fixture).await;
+    let fixture = start_with_active_account().await;
     fixture.fake_cell.lock().keys.extend([(key_id(2), "s".repeat(40)), (key_id(3), "s".repeat(40))]);
     for n in [2, 3] {
         fixture.propose(Command::CreateKey { account: account_id(0), key: key_id(n) }).await;
@@ -110,8 +110,7 @@ async fn interrupted_key_creation_or_deletion_removes_key_everywhere() {
 
 #[tokio::test]
 async fn undelivered_limits_are_retried_and_latest_version_wins() {
-    let fixture = ControlPlaneFixture::start().await;
-    create_active_account(&fixture).await;
+    let fixture = start_with_active_account().await;
     fixture.fake_cell.lock().accounts.insert(account_id(0));
     fixture.fake_cell.lock().forced_status = Some(StatusCode::SERVICE_UNAVAILABLE);
     for write_limit in [50, 60] {
@@ -135,8 +134,7 @@ async fn undelivered_limits_are_retried_and_latest_version_wins() {
 
 #[tokio::test]
 async fn pending_claim_is_committed_if_bucket_exists_else_released() {
-    let fixture = ControlPlaneFixture::start().await;
-    create_active_account(&fixture).await;
+    let fixture = start_with_active_account().await;
     for bucket in ["photos", "films"] {
         fixture.propose(Command::ClaimBucket { bucket: bucket.into(), account: account_id(0) }).await;
     }
@@ -162,8 +160,7 @@ async fn pending_claim_is_committed_if_bucket_exists_else_released() {
 
 #[tokio::test]
 async fn claim_stays_pending_while_its_cell_returns_errors() {
-    let fixture = ControlPlaneFixture::start().await;
-    create_active_account(&fixture).await;
+    let fixture = start_with_active_account().await;
     fixture.propose(Command::ClaimBucket { bucket: "photos".into(), account: account_id(0) }).await;
     fixture.fake_cell.lock().forced_status = Some(StatusCode::NOT_FOUND);
     fixture.advance_clock(PENDING_CLAIM_TIMEOUT);
@@ -173,8 +170,7 @@ async fn claim_stays_pending_while_its_cell_returns_errors() {
 
 #[tokio::test]
 async fn pending_claim_of_a_deleted_bucket_is_released_with_its_tombstone() {
-    let fixture = ControlPlaneFixture::start().await;
-    create_active_account(&fixture).await;
+    let fixture = start_with_active_account().await;
     for bucket in ["deleted", "never-created"] {
         fixture.propose(Command::ClaimBucket { bucket: bucket.into(), account: account_id(0) }).await;
     }

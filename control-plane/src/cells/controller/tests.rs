@@ -280,15 +280,12 @@ async fn next_leader_uses_original_blueprint_of_cell() {
     // same name, which is then changed.
     let cell = cell_record(&fixture);
     let cell_dir = fixture.cells_dir().join("c2");
+    let stored_copy = || provisioner.blueprints.for_cell(&c2(), "dev", &cell.blueprint_hash);
     fs::remove_dir_all(&cell_dir).expect("the cell's directory exists");
     run_fresh_controller_once(&fixture, &provisioner).await;
     fs::write(dir.path().join("dev.toml"), BLUEPRINT.replace("accounts = 1000", "accounts = 999")).expect("writable");
 
-    let copy = provisioner
-        .blueprints
-        .for_cell(&c2(), "dev", &cell.blueprint_hash)
-        .expect("the cell has a stored copy of its blueprint");
-
+    let copy = stored_copy().expect("the cell has a stored copy of its blueprint");
     assert_eq!(copy.hash(), cell.blueprint_hash);
     // Simulate a third machine, which has only the changed file.
     fs::remove_dir_all(&cell_dir).expect("the cell's directory exists");
@@ -306,10 +303,7 @@ async fn next_leader_uses_original_blueprint_of_cell() {
     assert_eq!(in_use.hash(), cell.blueprint_hash);
     run_fresh_controller_once(&fixture, &provisioner).await;
 
-    let copy = provisioner
-        .blueprints
-        .for_cell(&c2(), "dev", &cell.blueprint_hash)
-        .expect("the controller has stored a copy of the blueprint");
+    let copy = stored_copy().expect("the controller has stored a copy of the blueprint");
     assert_eq!(copy.hash(), cell.blueprint_hash);
     kill_all(&ProcessManager::new(dir.path().join("run")), &fixture).await;
 }

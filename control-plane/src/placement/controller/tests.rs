@@ -19,24 +19,17 @@ use std::{collections::BTreeSet, time::Duration};
 
 const GIB: u64 = 1 << 30;
 
-fn new_controller(fixture: &ControlPlaneFixture, floor_percent: u64, cells_max: u64) -> HeadroomController {
-    let cx = &fixture.cx;
-    HeadroomController {
-        directory: cx.directory.clone(),
-        provisioner: cx.provisioner.clone(),
-        certificate_verifier: cx.certificate_verifier.clone(),
-        cell_monitor: cx.cell_monitor.clone(),
-        certificate_cache: Default::default(),
-        config: HeadroomConfig { floor_percent, cells_max, blueprint: Some("dev".into()) },
-        clock: cx.env.clock.clone(),
-    }
+async fn start_with_controller(floor_percent: u64, cells_max: u64) -> (ControlPlaneFixture, HeadroomController) {
+    let fixture = ControlPlaneFixture::start().await;
+    let mut controller = HeadroomController::new(&fixture.cx);
+    controller.config = HeadroomConfig { floor_percent, cells_max, blueprint: Some("dev".into()) };
+    (fixture, controller)
 }
 
 #[tokio::test]
 async fn dev_blueprint_is_stamped_only_if_it_is_configured() {
-    let fixture = ControlPlaneFixture::start().await;
+    let (fixture, mut controller) = start_with_controller(50, 2).await;
     let cells = || read::cells(&fixture.cx.directory.local_view()).expect("readable");
-    let mut controller = new_controller(&fixture, 50, 2);
     observe_cell_with_used_bytes(&fixture, 8 * GIB).await;
 
     let configured_blueprint = controller.config.blueprint.take();
@@ -71,8 +64,7 @@ async fn create_account(fixture: &ControlPlaneFixture, n: usize) -> (StatusCode,
 
 #[tokio::test]
 async fn full_cell_closes_and_reopens_well_below_soft_limit() {
-    let fixture = ControlPlaneFixture::start().await;
-    let controller = new_controller(&fixture, 0, 8);
+    let (fixture, controller) = start_with_controller(0, 8).await;
     observe_cell_with_used_bytes(&fixture, 14 * GIB).await;
 
     let (status, response) = create_account(&fixture, 1).await;
@@ -109,8 +101,7 @@ async fn full_cell_closes_and_reopens_well_below_soft_limit() {
 #[tokio::test]
 async fn down_cell_gets_no_accounts_and_adds_no_headroom_until_it_returns() {
     for is_observed_before_outage in [true, false] {
-        let fixture = ControlPlaneFixture::start().await;
-        let controller = new_controller(&fixture, 50, 8);
+        let (fixture, controller) = start_with_controller(50, 8).await;
         let cell_count = || read::cells(&fixture.cx.directory.local_view()).expect("readable").len();
         let get_fleet = async || fixture.call_api(Method::GET, "/v1/fleet", None).await.1;
         if is_observed_before_outage {
@@ -207,8 +198,7 @@ async fn used_capacity_includes_stored_bytes_and_unused_reservations() {
 
 #[tokio::test]
 async fn cell_running_uncertified_build_is_closed_until_build_is_certified() {
-    let fixture = ControlPlaneFixture::start().await;
-    let controller = new_controller(&fixture, 0, 8);
+    let (fixture, controller) = start_with_controller(0, 8).await;
     controller.check_cells().await.expect("readable");
     fixture.fake_cell.lock().build = Some("0.2.0".into());
     observe_and_check(&fixture, &controller, 0).await;
@@ -255,8 +245,7 @@ async fn unobserved_cell_is_observed_before_placement() {
 
 #[tokio::test]
 async fn certificate_expires_for_empty_cell_but_not_for_cell_with_tenants() {
-    let fixture = ControlPlaneFixture::start().await;
-    let controller = new_controller(&fixture, 0, 8);
+    let (fixture, controller) = start_with_controller(0, 8).await;
     fixture.add_cell("c2", "us-east-1", 100).await;
 
     let (status, account) = create_account(&fixture, 1).await;
@@ -280,8 +269,7 @@ async fn certificate_expires_for_empty_cell_but_not_for_cell_with_tenants() {
 
 #[tokio::test]
 async fn cell_closed_past_certificate_expiry_reopens_only_with_proven_build() {
-    let fixture = ControlPlaneFixture::start().await;
-    let controller = new_controller(&fixture, 0, 8);
+    let (fixture, controller) = start_with_controller(0, 8).await;
     assert_eq!(create_account(&fixture, 1).await.0, StatusCode::CREATED);
     fixture.fake_cell.lock().build = Some("0.2.0".into());
     observe_and_check(&fixture, &controller, 0).await;
@@ -303,8 +291,7 @@ async fn cell_closed_past_certificate_expiry_reopens_only_with_proven_build() {
 
 #[tokio::test]
 async fn cell_closed_by_operator_stays_closed_at_any_usage() {
-    let fixture = ControlPlaneFixture::start().await;
-    let controller = new_controller(&fixture, 0, 8);
+    let (fixture, controller) = start_with_controller(0, 8).await;
     let closed_by_operator = || CellState::Closed { by: ClosedBy::Operator };
     fixture.set_cell_state("c1", closed_by_operator()).await;
     for bytes in [0, 20 * GIB, 0] {
@@ -315,8 +302,7 @@ async fn cell_closed_by_operator_stays_closed_at_any_usage() {
 
 #[tokio::test]
 async fn low_headroom_requests_one_cell_up_to_the_maximum() {
-    let fixture = ControlPlaneFixture::start().await;
-    let controller = new_controller(&fixture, 50, 2);
+    let (fixture, controller) = start_with_controller(50, 2).await;
     observe_and_check(&fixture, &controller, 7 * GIB).await;
 
     let list_cells = async |fixture: &ControlPlaneFixture| {
@@ -345,8 +331,7 @@ async fn low_headroom_requests_one_cell_up_to_the_maximum() {
 
 #[tokio::test]
 async fn failed_stamps_are_retried_until_two_cells_are_abandoned() {
-    let fixture = ControlPlaneFixture::start().await;
-    let controller = new_controller(&fixture, 200, 8);
+    let (fixture, controller) = start_with_controller(200, 8).await;
     let fail_cell = async |cell: &str| fixture.set_cell_state(cell, CellState::Failed { reason: "w".into() }).await;
     let run_and_count_cells = async || {
         controller.check_cells().await.expect("readable");
@@ -378,8 +363,7 @@ async fn failed_stamps_are_retried_until_two_cells_are_abandoned() {
 
 #[tokio::test]
 async fn closed_cell_stays_closed_until_observed_twice() {
-    let fixture = ControlPlaneFixture::start().await;
-    let controller = new_controller(&fixture, 0, 8);
+    let (fixture, controller) = start_with_controller(0, 8).await;
     let closed_state = || CellState::Closed { by: ClosedBy::Certificate { reason: "it ran another build".into() } };
     fixture.set_cell_state("c1", closed_state()).await;
     controller.check_cells().await.expect("readable");
@@ -392,8 +376,7 @@ async fn closed_cell_stays_closed_until_observed_twice() {
 
 #[tokio::test]
 async fn full_region_gets_next_cell_regardless_of_other_regions() {
-    let fixture = ControlPlaneFixture::start().await;
-    let mut controller = new_controller(&fixture, 50, 8);
+    let (fixture, mut controller) = start_with_controller(50, 8).await;
     fixture.add_cell("c2", "eu-west", 100).await;
     fixture.set_cell_state("c1", CellState::Closed { by: ClosedBy::Operator }).await;
 

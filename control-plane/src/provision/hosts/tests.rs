@@ -25,16 +25,19 @@ use std::pin::pin;
 use tokio::time::{advance, pause, timeout};
 
 /// Returns a provisioner with two hosts. Host 1 runs the control plane, and host 2 has no role.
-async fn provisioner_with_two_hosts(fixture: &ControlPlaneFixture) -> HostProvisioner {
+async fn start_with_two_hosts() -> (ControlPlaneFixture, HostProvisioner) {
+    let fixture = ControlPlaneFixture::start().await;
     let cx = &fixture.cx;
     let dir = fixture.temp_dir.path().to_owned();
     std::fs::write(dir.join("fleet.key"), "7".repeat(64)).expect("writable");
     let enrolment_address = ([127, 0, 0, 1], 0).into();
     let config =
         HostsConfig { binaries_dir: dir.clone(), dir, enrolment_address, region: "r".into(), domains: Vec::new() };
-    enrol_host(fixture, 1, HostRecord { control_plane_node_id: Some(NodeId(1)), ..host_record(1) }, None).await;
-    enrol_host(fixture, 2, host_record(2), None).await;
-    HostProvisioner::new(config, cx.directory.clone(), cx.provisioner.blueprints.clone(), cx.env.clock.clone())
+    enrol_host(&fixture, 1, HostRecord { control_plane_node_id: Some(NodeId(1)), ..host_record(1) }, None).await;
+    enrol_host(&fixture, 2, host_record(2), None).await;
+    let provisioner =
+        HostProvisioner::new(config, cx.directory.clone(), cx.provisioner.blueprints.clone(), cx.env.clock.clone());
+    (fixture, provisioner)
 }
 
 async fn enrol_host(fixture: &ControlPlaneFixture, n: u8, record: HostRecord, worker: Option<WorkerRole>) {
@@ -57,8 +60,7 @@ fn desired_state(provisioner: &HostProvisioner, n: u8) -> HostDesiredState {
 
 #[tokio::test]
 async fn lost_configuration_is_restored_from_the_host_and_keys_reach_only_their_recipients() {
-    let fixture = ControlPlaneFixture::start().await;
-    let provisioner = provisioner_with_two_hosts(&fixture).await;
+    let (fixture, provisioner) = start_with_two_hosts().await;
     let key = HostFile { content: Secret("k".into()), recipients: Recipients::ControlPlane };
     let config = HostConfig { files: [("backup.key".into(), key)].into(), ..HostConfig::default() };
     let stored_on_host = DistributedConfig { changed_at: bulkhead_model::Timestamp(5), config };
@@ -75,8 +77,7 @@ async fn lost_configuration_is_restored_from_the_host_and_keys_reach_only_their_
 
 #[tokio::test]
 async fn only_enrolled_hosts_with_worker_role_have_a_worker_token() {
-    let fixture = ControlPlaneFixture::start().await;
-    let provisioner = provisioner_with_two_hosts(&fixture).await;
+    let (fixture, provisioner) = start_with_two_hosts().await;
     enrol_host(&fixture, 3, host_record(3), Some(WorkerRole { region: Some("eu".into()) })).await;
     let token = |name: &str| provisioner.worker_token(name).expect("readable");
     assert_eq!(["h1", "h2", "h3", "h4", "?"].map(|name| token(name).is_some()), [true, false, true, false, false]);
@@ -98,8 +99,7 @@ async fn only_enrolled_hosts_with_worker_role_have_a_worker_token() {
 
 #[tokio::test]
 async fn long_poll_returns_when_desired_state_changes_or_report_is_due() {
-    let fixture = ControlPlaneFixture::start().await;
-    let provisioner = provisioner_with_two_hosts(&fixture).await;
+    let (fixture, provisioner) = start_with_two_hosts().await;
     let names = [1, 2].map(host_name);
 
     let etags = [1, 2].map(|n| desired_state_etag(&desired_state(&provisioner, n)));
@@ -125,8 +125,7 @@ async fn long_poll_returns_when_desired_state_changes_or_report_is_due() {
 
 #[tokio::test]
 async fn errors_and_missing_reports_count_as_changes_but_free_space_does_not() {
-    let fixture = ControlPlaneFixture::start().await;
-    let provisioner = provisioner_with_two_hosts(&fixture).await;
+    let (fixture, provisioner) = start_with_two_hosts().await;
     pause();
 
     let problem_count = || hosts_with_problems(&fixture.cx, &provisioner).expect("readable").len();
@@ -149,8 +148,7 @@ async fn errors_and_missing_reports_count_as_changes_but_free_space_does_not() {
 
 #[tokio::test]
 async fn rollout_includes_worker_of_unreachable_host() {
-    let fixture = ControlPlaneFixture::start().await;
-    let provisioner = provisioner_with_two_hosts(&fixture).await;
+    let (fixture, provisioner) = start_with_two_hosts().await;
     enrol_host(&fixture, 3, host_record(3), Some(WorkerRole::default())).await;
 
     let process_names =

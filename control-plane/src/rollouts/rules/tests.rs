@@ -41,6 +41,10 @@ pub fn running_process(build: &str, pid: u32) -> Option<RunningProcess> {
     Some(RunningProcess { build: build.into(), instance, memory_bytes: 100 << 20 })
 }
 
+fn running(process: &mut Process) -> &mut RunningProcess {
+    process.running.as_mut().expect("the process is running")
+}
+
 struct SimulatedFleet {
     rollout: BuildRollout,
     processes: Vec<Process>,
@@ -234,21 +238,9 @@ fn crash_or_leak_causes_rollback_but_stop_or_reboot_does_not() {
         "a crash is detected even if the process was restarted"
     );
 
-    assert!(
-        rollback_reason_after(|node| node
-            .running
-            .iter_mut()
-            .for_each(|running_process| running_process.memory_bytes = 457 << 20))
-        .contains("of memory")
-    );
+    assert!(rollback_reason_after(|node| running(node).memory_bytes = 457 << 20).contains("of memory"));
 
-    assert_eq!(
-        rollback_reason_after(|node| node
-            .running
-            .iter_mut()
-            .for_each(|running_process| running_process.memory_bytes = 456 << 20)),
-        ""
-    );
+    assert_eq!(rollback_reason_after(|node| running(node).memory_bytes = 456 << 20), "");
     assert_eq!(
         rollback_reason_after(|node| (node.last_stopped_instance, node.running) =
             (node.running.take().map(|process| process.instance), running_process("2", 77))),
@@ -256,13 +248,7 @@ fn crash_or_leak_causes_rollback_but_stop_or_reboot_does_not() {
     );
 
     assert_eq!(rollback_reason_after(|node| (node.running, node.is_expected_down) = (None, true)), "");
-    assert_eq!(
-        rollback_reason_after(|node| node
-            .running
-            .iter_mut()
-            .for_each(|running_process| running_process.instance.boot_id = "next".into())),
-        ""
-    );
+    assert_eq!(rollback_reason_after(|node| running(node).instance.boot_id = "next".into()), "");
 }
 
 #[test]

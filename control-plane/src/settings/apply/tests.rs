@@ -29,6 +29,10 @@ fn set_command(number: u64, target: SettingTarget, expected_version: Option<u64>
     })
 }
 
+fn unset_command(setting: &str, target: SettingTarget, expected_version: Option<u64>) -> Command {
+    Command::SetSetting(SetSetting { setting: setting.into(), target, to: None, expected_version, bake_seconds: 0 })
+}
+
 fn roll_back_command(expected_version: Option<u64>) -> Command {
     Command::RollBackSetting { setting: SETTING_NAME.into(), expected_version, reason: None }
 }
@@ -62,15 +66,8 @@ fn stale_change_is_rejected_with_current_version() {
     );
 
     assert_eq!(fixture.apply(set_command(2, SettingTarget::Fleet, Some(0), 0)), version_mismatch(0, 1));
-    let other_setting = SetSetting {
-        setting: "other".into(),
-        target: SettingTarget::Fleet,
-        to: None,
-        expected_version: Some(0),
-        bake_seconds: 0,
-    };
-
-    assert_eq!(fixture.apply(Command::SetSetting(other_setting)), Ok(CommandResult::SettingChanged { version: 2 }));
+    let other_setting = unset_command("other", SettingTarget::Fleet, Some(0));
+    assert_eq!(fixture.apply(other_setting), Ok(CommandResult::SettingChanged { version: 2 }));
     let result = fixture.apply(set_command(3, SettingTarget::Fleet, Some(1), 0));
     assert_eq!(
         result,
@@ -156,13 +153,5 @@ fn wave_keeps_its_order_and_rejects_unknown_cells() {
     let result = fixture.apply(set_command(1, wave(&cell_names), None, 60));
     assert!(matches!(result, Err(Rejection::TooManySettingOverrides { max: SETTING_OVERRIDES_MAX, .. })), "{result:?}");
 
-    let remove_value = SetSetting {
-        setting: SETTING_NAME.into(),
-        target: SettingTarget::Cell(cell_id("c9")),
-        to: None,
-        expected_version: None,
-        bake_seconds: 0,
-    };
-
-    fixture.apply_ok(Command::SetSetting(remove_value));
+    fixture.apply_ok(unset_command(SETTING_NAME, SettingTarget::Cell(cell_id("c9")), None));
 }

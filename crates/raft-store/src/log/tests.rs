@@ -3,9 +3,12 @@
 use super::*;
 use crate::{
     apply::StateMachineAdapter,
-    machine::{ApplyOutput, StateColumnFamily, StateMachine, StateReader, StoreError},
+    machine::StateMachine as _,
     snapshot::Checkpoints,
-    store::{OpenMode, tests::open_in},
+    store::{
+        OpenMode,
+        tests::{NoopMachine, open_in},
+    },
     types::Command,
 };
 use openraft::{
@@ -23,18 +26,6 @@ use std::{
     time::Duration,
 };
 use tempfile::TempDir;
-
-struct NoopMachine;
-
-impl StateMachine for NoopMachine {
-    fn families(&self) -> &'static [StateColumnFamily] {
-        &[StateColumnFamily { index: 0, name: "f", has_large_values: false, is_listed: false }]
-    }
-
-    fn apply(&self, _view: &dyn StateReader, _command: &[u8]) -> Result<ApplyOutput, StoreError> {
-        Ok(ApplyOutput::default())
-    }
-}
 
 struct TestStoreBuilder;
 
@@ -60,6 +51,12 @@ async fn open_log(dir: &Path) -> LogStore {
     LogStore::open(&dir, 64 << 10, Box::new(|_| Ok(()))).await.expect("a log")
 }
 
+async fn new_log() -> (TempDir, LogStore) {
+    let dir = TempDir::new().expect("a directory");
+    let log = open_log(dir.path()).await;
+    (dir, log)
+}
+
 fn entry(index: u64, bytes: usize) -> Entry {
     entry_in_term(1, index, bytes)
 }
@@ -76,8 +73,7 @@ fn log_and_state_pass_openraft_suite() {
 
 #[tokio::test]
 async fn acknowledged_writes_survive_reopening() {
-    let dir = TempDir::new().expect("a directory");
-    let mut log = open_log(dir.path()).await;
+    let (dir, mut log) = new_log().await;
     let vote = Vote::new(3, 2);
     log.save_vote(&vote).await.expect("a vote");
     log.blocking_append((1..=200).map(|index| entry(index, 1000))).await.expect("appended");
@@ -104,8 +100,7 @@ async fn acknowledged_writes_survive_reopening() {
 
 #[tokio::test]
 async fn appends_and_votes_are_acknowledged_only_after_a_sync() {
-    let dir = TempDir::new().expect("a directory");
-    let mut log = open_log(dir.path()).await;
+    let (_dir, mut log) = new_log().await;
     let sync_count = |log: &LogStore| log.inner.files.log.read().stat().flush_metrics.sync_batch_count;
     for index in 1..=5 {
         let before = sync_count(&log);
@@ -123,8 +118,7 @@ async fn appends_and_votes_are_acknowledged_only_after_a_sync() {
 
 #[tokio::test]
 async fn only_the_truncated_last_record_is_dropped() {
-    let dir = TempDir::new().expect("a directory");
-    let mut log = open_log(dir.path()).await;
+    let (dir, mut log) = new_log().await;
     log.blocking_append((1..=3).map(|index| entry(index, 1000))).await.expect("appended");
     drop(log);
     let files = crate::store::files::list_dir(&dir.path().join("log")).expect("listable");
@@ -177,8 +171,7 @@ impl Wake for BlockingWaker {
 #[tokio::test(flavor = "multi_thread")]
 async fn hung_disk_does_not_block_appends_reads_or_statistics() {
     const ENTRIES: u64 = 5_000;
-    let dir = TempDir::new().expect("a directory");
-    let mut log = open_log(dir.path()).await;
+    let (_dir, mut log) = new_log().await;
     let (resume_sender, resume_receiver) = mpsc::channel::<()>();
     let waker = Waker::from(Arc::new(BlockingWaker(Mutex::new(resume_receiver))));
     let (flushed_sender, mut synced) = TypeConfig::oneshot();
@@ -203,8 +196,7 @@ async fn hung_disk_does_not_block_appends_reads_or_statistics() {
 
 #[tokio::test]
 async fn appends_that_arrive_during_a_sync_share_the_next_sync() {
-    let dir = TempDir::new().expect("a directory");
-    let mut log = open_log(dir.path()).await;
+    let (_dir, mut log) = new_log().await;
     let sync_count = |log: &LogStore| log.inner.files.log.read().stat().flush_metrics.sync_batch_count;
     let (resume_sender, resume_receiver) = mpsc::channel::<()>();
     let (paused_sender, paused_receiver) = oneshot::channel();
@@ -257,8 +249,7 @@ async fn consensus_does_not_wait_while_the_state_is_synced_for_a_purge() {
 
 #[tokio::test]
 async fn older_term_entries_after_truncation_across_files_survive_restart() {
-    let dir = TempDir::new().expect("a directory");
-    let mut log = open_log(dir.path()).await;
+    let (dir, mut log) = new_log().await;
     log.blocking_append((0..=50).map(|index| entry_in_term(1, index, 100))).await.expect("appended");
     // This entry fills the file, so the next ones go to a new file.
     log.blocking_append([entry_in_term(2, 51, 64 << 10)]).await.expect("appended");
@@ -314,8 +305,7 @@ async fn opening_finishes_an_interrupted_purge_beyond_the_end_of_the_log() {
 
 #[tokio::test]
 async fn read_for_follower_is_bounded_in_bytes_and_never_empty() {
-    let dir = TempDir::new().expect("a directory");
-    let mut log = open_log(dir.path()).await;
+    let (_dir, mut log) = new_log().await;
     log.blocking_append((1..=12).map(|index| entry(index, 1 << 20))).await.expect("appended");
     let batch = log.limited_get_log_entries(1, 13).await.expect("readable");
     assert!((1..=5).contains(&batch.len()), "{} entries of 1 MiB", batch.len());

@@ -3,17 +3,18 @@
 use super::*;
 use crate::{
     apply::StateMachineAdapter,
-    machine::{ApplyOutput, StateMachine},
     medium::StorageMedium,
     snapshot::Checkpoints,
-    store::{OpenMode, Store, WriteStallPolicy},
-    types::{Command, Entry, LogId, TypeConfig},
+    store::{
+        OpenMode, Store, WriteStallPolicy,
+        tests::{NoopMachine, log_id},
+    },
+    types::{Command, Entry, TypeConfig},
 };
 use bulkhead_service::{Env, env::Rng};
 use openraft::{
     EntryPayload, StorageError,
     entry::RaftEntry,
-    impls::leader_id_adv::LeaderId,
     storage::{RaftLogReader, RaftLogStorage, RaftLogStorageExt},
     testing::log::{StoreBuilder, Suite},
     type_config::TypeConfigExt,
@@ -22,18 +23,6 @@ use std::sync::Arc;
 use tempfile::TempDir;
 
 const FAMILY: StateColumnFamily = StateColumnFamily { index: 0, name: "f", has_large_values: false, is_listed: false };
-
-struct NoopMachine;
-
-impl StateMachine for NoopMachine {
-    fn families(&self) -> &'static [StateColumnFamily] {
-        &[FAMILY]
-    }
-
-    fn apply(&self, _view: &dyn StateReader, _command: &[u8]) -> Result<ApplyOutput, StoreError> {
-        Ok(ApplyOutput::default())
-    }
-}
 
 struct TestStoreBuilder;
 
@@ -60,10 +49,6 @@ fn open_store(dir: &TempDir, disk: &MemoryDisk) -> Store {
 #[test]
 fn simulated_log_and_state_pass_openraft_suite() {
     TypeConfig::run(async { Suite::test_all(TestStoreBuilder).await }).expect("openraft's suite");
-}
-
-fn log_id(index: u64) -> LogId {
-    LogId::new(LeaderId { term: 1, node_id: 1 }, index)
 }
 
 fn apply_entry(store: &Store, index: u64) {

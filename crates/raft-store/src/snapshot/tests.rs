@@ -6,8 +6,11 @@ use crate::{
     log_pins::LogPins,
     machine::{StateColumnFamily, StateReader},
     network::{NetworkFactory, PeerRpc},
-    store::{OpenMode, Store, WriteStallPolicy, tests::open_in},
-    types::{LogId, Peer, Vote},
+    store::{
+        OpenMode, Store, WriteStallPolicy,
+        tests::{log_id, open_in},
+    },
+    types::{Peer, Vote},
 };
 use bulkhead_service::{
     Env,
@@ -18,19 +21,12 @@ use bytes::{Bytes, BytesMut};
 use futures::{FutureExt as _, TryStreamExt, future::BoxFuture};
 use http::{Request, Response};
 use http_body_util::BodyExt as _;
-use openraft::{
-    RaftNetworkFactory as _, RaftNetworkV2 as _, errors::StreamingError, impls::leader_id_adv::LeaderId,
-    network::RPCOption,
-};
+use openraft::{RaftNetworkFactory as _, RaftNetworkV2 as _, errors::StreamingError, network::RPCOption};
 use tempfile::TempDir;
 
 const LARGE_VALUES_FAMILY: StateColumnFamily =
     StateColumnFamily { index: 0, name: "large", has_large_values: true, is_listed: false };
 static FAMILIES: [StateColumnFamily; 1] = [LARGE_VALUES_FAMILY];
-
-fn log_id(index: u64) -> LogId {
-    LogId::new(LeaderId { term: 1, node_id: 1 }, index)
-}
 
 fn store_with_one_row(dir: &TempDir, index: u64) -> Store {
     let store = open_in(dir.path(), &FAMILIES, OpenMode::CreateIfMissing).expect("the store opens");
@@ -41,6 +37,11 @@ fn store_with_one_row(dir: &TempDir, index: u64) -> Store {
     database.commit(batch, &log_id(index), None, None, WriteStallPolicy::Wait).expect("written");
     drop(database);
     store
+}
+
+fn checkpoint_with_one_row(dir: &TempDir, index: u64) -> Arc<StoredCheckpoint> {
+    let store = store_with_one_row(dir, index);
+    Checkpoints::open(dir.path()).expect("checkpoints").create(&store.database(), &FAMILIES).expect("taken")
 }
 
 fn file_names(dir: &Path) -> Vec<String> {
@@ -90,9 +91,7 @@ fn reopening_keeps_only_the_newest_complete_checkpoint() {
 async fn received_checkpoint_can_be_installed() {
     let sender_dir = TempDir::new().expect("a directory");
     let receiver_dir = TempDir::new().expect("a directory");
-    let store = store_with_one_row(&sender_dir, 5);
-    let checkpoint =
-        Checkpoints::open(sender_dir.path()).expect("checkpoints").create(&store.database(), &FAMILIES).expect("taken");
+    let checkpoint = checkpoint_with_one_row(&sender_dir, 5);
     let encoded = encode_checkpoint(&checkpoint).await;
 
     let receiver_checkpoints = Checkpoints::open(receiver_dir.path()).expect("checkpoints");
@@ -117,9 +116,7 @@ async fn received_checkpoint_can_be_installed() {
 async fn damaged_or_truncated_checkpoint_is_rejected_and_deleted() {
     let sender_dir = TempDir::new().expect("a directory");
     let receiver_dir = TempDir::new().expect("a directory");
-    let store = store_with_one_row(&sender_dir, 5);
-    let checkpoint =
-        Checkpoints::open(sender_dir.path()).expect("checkpoints").create(&store.database(), &FAMILIES).expect("taken");
+    let checkpoint = checkpoint_with_one_row(&sender_dir, 5);
     let encoded = encode_checkpoint(&checkpoint).await;
     let receiver_checkpoints = Checkpoints::open(receiver_dir.path()).expect("checkpoints");
     let mut corrupted = encoded.clone();
@@ -154,9 +151,7 @@ impl Transport for StallingPeer {
 #[tokio::test(start_paused = true)]
 async fn stalled_receiver_times_out_long_before_the_transfer_timeout() {
     let dir = TempDir::new().expect("a directory");
-    let store = store_with_one_row(&dir, 5);
-    let checkpoint =
-        Checkpoints::open(dir.path()).expect("checkpoints").create(&store.database(), &FAMILIES).expect("taken");
+    let checkpoint = checkpoint_with_one_row(&dir, 5);
 
     // The receiver stops responding either in the middle of the checkpoint or after reading all of it.
     for frame_count in [2, usize::MAX] {

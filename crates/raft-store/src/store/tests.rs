@@ -1,7 +1,10 @@
 //! Tests of the state store on a real RocksDB: reads, durability and the installation of checkpoints.
 
 use super::*;
-use crate::{machine::StateReader, unreplicated::BlocksRead};
+use crate::{
+    machine::{ApplyOutput, StateMachine, StateReader},
+    unreplicated::BlocksRead,
+};
 use openraft::impls::leader_id_adv::LeaderId;
 use rocksdb::{BlockBasedOptions, DB, Options};
 use tempfile::TempDir;
@@ -11,6 +14,18 @@ const SMALL_VALUES_FAMILY: StateColumnFamily =
 const LARGE_VALUES_FAMILY: StateColumnFamily =
     StateColumnFamily { index: 1, name: "large", has_large_values: true, is_listed: false };
 static FAMILIES: [StateColumnFamily; 2] = [SMALL_VALUES_FAMILY, LARGE_VALUES_FAMILY];
+
+pub(crate) struct NoopMachine;
+
+impl StateMachine for NoopMachine {
+    fn families(&self) -> &'static [StateColumnFamily] {
+        &[StateColumnFamily { index: 0, name: "f", has_large_values: false, is_listed: false }]
+    }
+
+    fn apply(&self, _view: &dyn StateReader, _command: &[u8]) -> Result<ApplyOutput, StoreError> {
+        Ok(ApplyOutput::default())
+    }
+}
 
 /// Opens the store in the folder `state` of `dir`.
 pub(crate) fn open_in(
@@ -25,7 +40,13 @@ fn open(dir: &TempDir) -> Store {
     open_in(dir.path(), &FAMILIES, OpenMode::CreateIfMissing).expect("the store opens")
 }
 
-fn log_id(index: u64) -> LogId {
+fn new_store() -> (TempDir, Store) {
+    let dir = TempDir::new().expect("a directory");
+    let store = open(&dir);
+    (dir, store)
+}
+
+pub(crate) fn log_id(index: u64) -> LogId {
     LogId::new(LeaderId { term: 1, node_id: 1 }, index)
 }
 
@@ -50,10 +71,17 @@ fn take_checkpoint(store: &Store, dir: &TempDir) -> PathBuf {
     path
 }
 
+/// Returns a store that has applied the value `three` at index 3, and the path of a checkpoint of that state.
+fn store_with_checkpoint() -> (TempDir, Store, PathBuf) {
+    let (dir, store) = new_store();
+    apply_entry(&store, 3, b"three");
+    let checkpoint_dir = take_checkpoint(&store, &dir);
+    (dir, store, checkpoint_dir)
+}
+
 #[test]
 fn applied_entries_survive_a_restart() {
-    let dir = TempDir::new().expect("a directory");
-    let store = open(&dir);
+    let (dir, store) = new_store();
     apply_entry(&store, 7, &[1; 5000]);
     drop(store);
     let store = open(&dir);
@@ -63,8 +91,7 @@ fn applied_entries_survive_a_restart() {
 
 #[test]
 fn range_deletion_keeps_later_writes_and_cursor_stops_at_bound() {
-    let dir = TempDir::new().expect("a directory");
-    let store = open(&dir);
+    let (_dir, store) = new_store();
     apply_entry(&store, 1, b"old");
 
     let database = store.database();
@@ -92,8 +119,7 @@ fn range_deletion_keeps_later_writes_and_cursor_stops_at_bound() {
 
 #[test]
 fn every_view_reads_its_own_state_although_rows_are_cached() {
-    let dir = TempDir::new().expect("a directory");
-    let store = open(&dir);
+    let (_dir, store) = new_store();
     let database = store.database();
     let family = SMALL_VALUES_FAMILY;
     let mut views = vec![(store.view(), None)];
@@ -146,8 +172,7 @@ fn write_many_keys_and_compact(store: &Store, key_count: u64) {
 #[test]
 fn long_run_of_deleted_keys_is_compacted_and_scattered_ones_are_not() {
     for is_on_disk in [false, true] {
-        let dir = TempDir::new().expect("a directory");
-        let store = open(&dir);
+        let (_dir, store) = new_store();
         let database = store.database();
         let Database::Rocks(rocks) = &*database else { panic!("the state is on RocksDB") };
         let key = |number: u64| number.to_be_bytes().to_vec();
@@ -183,8 +208,7 @@ fn long_run_of_deleted_keys_is_compacted_and_scattered_ones_are_not() {
 
 #[test]
 fn blob_gc_frees_overwritten_values_in_files_that_also_hold_live_ones() {
-    let dir = TempDir::new().expect("a directory");
-    let store = open(&dir);
+    let (dir, store) = new_store();
     let database = store.database();
     let Database::Rocks(rocks) = &*database else { panic!("the state is on RocksDB") };
     let rounds = 48_u64;
@@ -276,8 +300,7 @@ fn older_build_opens_a_store_with_an_unknown_family() {
 
 #[test]
 fn view_does_not_see_later_writes() {
-    let dir = TempDir::new().expect("a directory");
-    let store = open(&dir);
+    let (_dir, store) = new_store();
     apply_entry(&store, 0, b"old");
 
     let view = store.view();
@@ -292,8 +315,7 @@ fn view_does_not_see_later_writes() {
 
 #[test]
 fn replaced_state_stays_readable_until_its_last_view_is_dropped() {
-    let dir = TempDir::new().expect("a directory");
-    let store = open(&dir);
+    let (dir, store) = new_store();
     apply_entry(&store, 3, &[3; 5000]);
 
     let checkpoint_dir = take_checkpoint(&store, &dir);
@@ -313,11 +335,7 @@ fn replaced_state_stays_readable_until_its_last_view_is_dropped() {
 
 #[test]
 fn checkpoint_with_unexpected_log_id_changes_nothing() {
-    let dir = TempDir::new().expect("a directory");
-    let store = open(&dir);
-    apply_entry(&store, 3, b"three");
-
-    let checkpoint_dir = take_checkpoint(&store, &dir);
+    let (dir, store, checkpoint_dir) = store_with_checkpoint();
     apply_entry(&store, 4, b"four");
     assert!(store.install_checkpoint(&checkpoint_dir, Some(&log_id(9))).is_err());
     assert_eq!(read_value(&store.view(), SMALL_VALUES_FAMILY), Some(b"four".to_vec()));
@@ -333,11 +351,7 @@ fn checkpoint_with_unexpected_log_id_changes_nothing() {
 
 #[test]
 fn unreferenced_generation_is_deleted_at_startup() {
-    let dir = TempDir::new().expect("a directory");
-    let store = open(&dir);
-    apply_entry(&store, 3, b"three");
-
-    let checkpoint_dir = take_checkpoint(&store, &dir);
+    let (dir, store, checkpoint_dir) = store_with_checkpoint();
     drop(store);
     // Simulate a crash after the checkpoint was copied to a new generation, but before `CURRENT` was switched to it.
     files::link_or_copy_database(&checkpoint_dir, &dir.path().join("state/g-0000000002")).expect("linked");
@@ -374,8 +388,7 @@ fn missing_generation_is_an_error_for_an_existing_node() {
 
 #[test]
 fn only_applied_entries_can_be_made_durable() {
-    let dir = TempDir::new().expect("a directory");
-    let store = open(&dir);
+    let (_dir, store) = new_store();
     apply_entry(&store, 3, b"three");
     store.make_durable(&log_id(3)).expect("applied");
     assert!(store.make_durable(&log_id(4)).is_err());
@@ -425,11 +438,7 @@ fn crash_during_installation_leaves_old_or_new_state_intact() {
     ];
 
     for (crash_point, is_new_state_current, simulate_crash) in crash_points {
-        let dir = TempDir::new().expect("a directory");
-        let store = open(&dir);
-        apply_entry(&store, 3, b"three");
-
-        let checkpoint_dir = take_checkpoint(&store, &dir);
+        let (dir, store, checkpoint_dir) = store_with_checkpoint();
         apply_entry(&store, 4, b"four");
         drop(store);
         simulate_crash(&checkpoint_dir, &dir.path().join("state"));

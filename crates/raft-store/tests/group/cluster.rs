@@ -196,6 +196,13 @@ impl Cluster {
         cluster
     }
 
+    /// Starts a group of three nodes that takes no checkpoints. Also returns its leader.
+    pub async fn start_with_leader() -> (Self, NodeId) {
+        let cluster = Self::start_three_node_group(u64::MAX).await;
+        let leader = cluster.leader().await;
+        (cluster, leader)
+    }
+
     /// Starts a new node that belongs to no group.
     pub async fn add_node(&mut self, id: u64) -> u64 {
         let socket = TcpSocket::new_v4().expect("a socket");
@@ -213,16 +220,10 @@ impl Cluster {
         self.start_count += 1;
         let env = Env::for_tests(member.node.0 + 1_000 * self.start_count);
         let config = replica_config(&member, &dir, self.checkpoint_log_bytes);
-        let retry_deadline = deadline();
+        let machine = Arc::new(KeyValueMachine { newest_format });
 
-        let replica = loop {
-            // Retry on errors, because the previous instance of the node may still be closing its files.
-            match Replica::open(config.clone(), Arc::new(KeyValueMachine { newest_format }), env.clone()).await {
-                Ok(replica) => break replica,
-                Err(error) => assert!(now() < retry_deadline, "{error}"),
-            }
-            tokio::time::sleep(POLL_INTERVAL).await;
-        };
+        // Retry on errors, because the previous instance of the node may still be closing its files.
+        let replica = retry(|| Replica::open(config.clone(), machine.clone(), env.clone())).await;
 
         let node_id_exchange = Arc::new(NodeIdExchange { node: member.node, received_node_ids: Mutex::default() });
         replica.add_peer_status_exchange(node_id_exchange.clone());
@@ -323,10 +324,15 @@ impl Cluster {
 
 /// Listens at a node's address, as soon as the node has released it.
 async fn bind_when_free(address: SocketAddr) -> TcpListener {
+    retry(|| std::future::ready(TcpListener::bind(address))).await
+}
+
+/// Repeats `attempt` until it succeeds, and fails the test if that takes too long.
+async fn retry<T, E: std::fmt::Display, F: Future<Output = Result<T, E>>>(attempt: impl Fn() -> F) -> T {
     let retry_deadline = deadline();
     loop {
-        match TcpListener::bind(address) {
-            Ok(listener) => return listener,
+        match attempt().await {
+            Ok(value) => return value,
             Err(error) => assert!(now() < retry_deadline, "{error}"),
         }
         tokio::time::sleep(POLL_INTERVAL).await;
@@ -348,12 +354,5 @@ pub fn replica_config(member: &Member, dir: &TempDir, checkpoint_log_bytes: u64)
 }
 
 async fn listen(env: &Env, address: SocketAddr, api: Router) -> ServerHandle {
-    let retry_deadline = deadline();
-    loop {
-        match serve(env, address, ListenerOptions::new("peer"), api.clone()).await {
-            Ok(server) => return server,
-            Err(error) => assert!(now() < retry_deadline, "{error}"),
-        }
-        tokio::time::sleep(POLL_INTERVAL).await;
-    }
+    retry(|| serve(env, address, ListenerOptions::new("peer"), api.clone())).await
 }

@@ -189,8 +189,7 @@ pub async fn write_key_batches(node: &Node, prefix: &str, rounds: u64, value: &s
 
 #[tokio::test(flavor = "multi_thread")]
 async fn follower_slightly_behind_catches_up_from_the_log() {
-    let mut cluster = Cluster::start_three_node_group(u64::MAX).await;
-    let leader = cluster.leader().await;
+    let (mut cluster, leader) = Cluster::start_with_leader().await;
     let lagging_follower = cluster.nodes().map(|node| node.member.node).find(|id| *id != leader).expect("a follower");
     let stopped = cluster.kill(lagging_follower).await;
     let node = cluster.node(leader.0);
@@ -253,8 +252,7 @@ async fn node_without_quorum_fails_reads_and_writes() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn node_reports_why_consensus_stopped() {
-    let cluster = Cluster::start_three_node_group(u64::MAX).await;
-    let leader = cluster.leader().await;
+    let (cluster, leader) = Cluster::start_with_leader().await;
     let replica = &cluster.node(leader.0).replica;
     let failing_proposal = replica.propose("broken".into(), deadline());
     let (reason, outcome) =

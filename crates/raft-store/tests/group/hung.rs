@@ -9,8 +9,7 @@ const LATENCY_MAX: Duration = Duration::from_millis(1_500);
 
 #[tokio::test(flavor = "multi_thread")]
 async fn hung_follower_does_not_delay_requests() {
-    let mut cluster = Cluster::start_three_node_group(u64::MAX).await;
-    let leader = cluster.leader().await;
+    let (mut cluster, leader) = Cluster::start_with_leader().await;
     let hung_follower = NodeId(leader.0 % 3 + 1);
     let healthy_follower = NodeId((leader.0 + 1) % 3 + 1);
     let (stopped, listener) = cluster.hang(hung_follower).await;
@@ -54,8 +53,7 @@ async fn hung_leader_delays_reads_by_one_election_only() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn leader_without_followers_loses_its_lease() {
-    let mut cluster = Cluster::start_three_node_group(u64::MAX).await;
-    let leader = cluster.leader().await;
+    let (mut cluster, leader) = Cluster::start_with_leader().await;
     let has_lease = |cluster: &Cluster, node: NodeId| cluster.node(node.0).replica.has_leader_lease();
     cluster.wait_until("the leader is followed", |cluster| has_lease(cluster, leader)).await;
 
@@ -71,8 +69,7 @@ async fn leader_without_followers_loses_its_lease() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn leader_loses_lease_on_transfer_even_if_it_misses_the_election() {
-    let mut cluster = Cluster::start_three_node_group(u64::MAX).await;
-    let leader = cluster.leader().await;
+    let (mut cluster, leader) = Cluster::start_with_leader().await;
     let successor = NodeId(leader.0 % 3 + 1);
     let has_lease = |cluster: &Cluster, node: NodeId| cluster.node(node.0).replica.has_leader_lease();
     cluster.wait_until("the leader is followed", |cluster| has_lease(cluster, leader)).await;

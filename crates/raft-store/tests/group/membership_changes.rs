@@ -47,8 +47,7 @@ async fn add_learner(cluster: &mut Cluster, id: u64) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn leadership_can_be_transferred_and_a_voter_replaced() {
-    let mut cluster = Cluster::start_three_node_group(u64::MAX).await;
-    let leader = cluster.leader().await;
+    let (mut cluster, leader) = Cluster::start_with_leader().await;
     let successor = NodeId(leader.0 % 3 + 1);
     cluster.node(leader.0).replica.transfer_leader(successor).await.expect("the transfer is requested");
     cluster.wait_until("the lead is handed over", |cluster| cluster.node(successor.0).replica.is_leader()).await;
@@ -206,8 +205,7 @@ async fn wiped_node_does_not_vote_and_reports_that_it_must_be_replaced() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn learner_with_wrong_node_id_is_rejected() {
-    let mut cluster = Cluster::start_three_node_group(u64::MAX).await;
-    let leader = cluster.leader().await;
+    let (mut cluster, leader) = Cluster::start_with_leader().await;
     let node_4 = cluster.add_node(4).await;
     let mut member_with_wrong_id = cluster.node(node_4).member.clone();
     member_with_wrong_id.node = NodeId(5);

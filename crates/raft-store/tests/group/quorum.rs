@@ -54,8 +54,7 @@ async fn leader_with_hung_followers_fails_requests_fast() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn stepping_down_elects_another_leader() {
-    let cluster = Cluster::start_three_node_group(u64::MAX).await;
-    let leader = cluster.leader().await;
+    let (cluster, leader) = Cluster::start_with_leader().await;
     cluster.node(leader.0).replica.step_down().await;
     cluster
         .wait_until("another node leads", |cluster| {
@@ -68,8 +67,7 @@ async fn stepping_down_elects_another_leader() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn last_remaining_follower_fails_requests_fast() {
-    let mut cluster = Cluster::start_three_node_group(u64::MAX).await;
-    let leader = cluster.leader().await;
+    let (mut cluster, leader) = Cluster::start_with_leader().await;
     let [survivor, other] = other_nodes(leader);
     let stopped_nodes = [cluster.kill(leader).await, cluster.kill(other).await];
     assert_requests_fail_fast(&cluster, survivor).await;

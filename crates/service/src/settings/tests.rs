@@ -3,9 +3,12 @@
 use super::*;
 use crate::{
     client::{Client, FailoverClient},
-    http::{ListenerOptions, serve},
+    http::{ListenerOptions, ServerHandle, serve},
 };
-use axum::{Json, Router, routing::get};
+use axum::{
+    Json, Router,
+    routing::{MethodRouter, get},
+};
 use bulkhead_model::settings::{
     HEDGED_REQUESTS, PercentOverride, ROUTER_RETRY_PERCENT, ScopedSettingValues, SettingValue,
 };
@@ -20,6 +23,10 @@ fn retry_settings(version: u64, percent: u64) -> Settings {
     settings(version, &ROUTER_RETRY_PERCENT, SettingValue::for_all_accounts(Value::Number(percent)))
 }
 
+fn version_and_retry_percent(settings: &LiveSettings) -> (u64, u64) {
+    (settings.version(), settings.number(&ROUTER_RETRY_PERCENT, None))
+}
+
 #[test]
 fn invalid_or_older_settings_are_rejected_and_current_ones_kept() {
     let live_settings = LiveSettings::default();
@@ -31,7 +38,7 @@ fn invalid_or_older_settings_are_rejected_and_current_ones_kept() {
         live_settings.apply(retry_settings(3, 7)),
         Err(SettingsRejection::Older { current_version: 4, offered: 3 })
     );
-    assert_eq!((live_settings.version(), live_settings.number(&ROUTER_RETRY_PERCENT, None)), (4, 5));
+    assert_eq!(version_and_retry_percent(&live_settings), (4, 5));
 }
 
 #[test]
@@ -70,6 +77,14 @@ fn gauges_report_the_percentage_of_accounts_per_setting_value() {
     assert!(percentages.keys().all(|(setting, _)| setting.starts_with("router.")), "{percentages:?}");
 }
 
+async fn start_control_plane(env: &Env, settings_route: MethodRouter) -> (ServerHandle, FailoverClient) {
+    let routes = Router::new().route("/v1/settings/for", settings_route);
+    let server =
+        serve(env, ([127, 0, 0, 1], 0).into(), ListenerOptions::new("test"), routes).await.expect("a free port");
+    let client = FailoverClient::new(Client::new(None, None), &[server.address]);
+    (server, client)
+}
+
 /// Sends one poll to a mock control plane that returns `response`. Returns the settings, the URI of the request, and
 /// whether the poll succeeded.
 async fn poll_once(dir: &Path, response: ProcessSettings) -> (LiveSettings, String, bool) {
@@ -81,10 +96,7 @@ async fn poll_once(dir: &Path, response: ProcessSettings) -> (LiveSettings, Stri
         Json(response)
     };
 
-    let routes = Router::new().route("/v1/settings/for", get(handler));
-    let server =
-        serve(&env, ([127, 0, 0, 1], 0).into(), ListenerOptions::new("test"), routes).await.expect("a free port");
-    let control_plane = FailoverClient::new(Client::new(None, None), &[server.address]);
+    let (_server, control_plane) = start_control_plane(&env, get(handler)).await;
     let live_settings = LiveSettings::open(dir, Some("c1".parse().expect("a valid cell id")));
     let is_ok = live_settings.poll_and_save(&control_plane, &env).await.is_ok();
     let request_uri = recorded_uri.lock().clone();
@@ -105,22 +117,14 @@ async fn last_valid_settings_are_saved_and_loaded_at_startup() {
 
     let (live_settings, request_uri, is_ok) = poll_once(&settings_dir, response(retry_settings(7, 3))).await;
     assert_eq!((request_uri.as_str(), is_ok), ("/v1/settings/for?known=0&cell=c1", true));
-    assert_eq!((live_settings.version(), live_settings.number(&ROUTER_RETRY_PERCENT, None)), (7, 3));
+    assert_eq!(version_and_retry_percent(&live_settings), (7, 3));
 
     let reopened = LiveSettings::open(&settings_dir, None);
-    assert_eq!(
-        (reopened.version(), reopened.number(&ROUTER_RETRY_PERCENT, None)),
-        (7, 3),
-        "the saved settings are loaded without a control plane"
-    );
+    assert_eq!(version_and_retry_percent(&reopened), (7, 3), "the saved settings are loaded without a control plane");
 
     let (live_settings, request_uri, is_ok) = poll_once(&settings_dir, response(retry_settings(9, 99))).await;
     assert_eq!((request_uri.as_str(), is_ok), ("/v1/settings/for?known=7&cell=c1", false));
-    assert_eq!(
-        (live_settings.version(), live_settings.number(&ROUTER_RETRY_PERCENT, None)),
-        (7, 3),
-        "invalid settings are rejected"
-    );
+    assert_eq!(version_and_retry_percent(&live_settings), (7, 3), "invalid settings are rejected");
 
     assert_eq!(
         LiveSettings::open(&settings_dir, None).number(&ROUTER_RETRY_PERCENT, None),
@@ -143,10 +147,7 @@ async fn full_poll_fetches_settings_added_under_the_same_version() {
         })
     };
 
-    let routes = Router::new().route("/v1/settings/for", get(handler));
-    let server =
-        serve(&env, ([127, 0, 0, 1], 0).into(), ListenerOptions::new("test"), routes).await.expect("a free port");
-    let control_plane = FailoverClient::new(Client::new(None, None), &[server.address]);
+    let (_server, control_plane) = start_control_plane(&env, get(handler)).await;
     for _ in 0..crate::limits::SETTINGS_POLLS_PER_FULL_FETCH {
         live_settings.poll_and_save(&control_plane, &env).await.expect("a response");
     }
@@ -166,7 +167,7 @@ fn file_format_is_stable_and_invalid_file_falls_back_to_defaults() {
         std::fs::write(dir.path().join("settings.json"), invalid_content).expect("writable");
         let live_settings = LiveSettings::open(dir.path(), None);
         assert_eq!(
-            (live_settings.version(), live_settings.number(&ROUTER_RETRY_PERCENT, None)),
+            version_and_retry_percent(&live_settings),
             (0, 10),
             "the defaults apply if the file contains {invalid_content}"
         );
@@ -182,10 +183,7 @@ async fn long_poll_is_sent_only_if_enabled_and_not_after_a_rejection() {
         Some(_) | None => Ok(Json(ProcessSettings { long_poll: true, ..ProcessSettings::default() })),
     };
 
-    let routes = Router::new().route("/v1/settings/for", get(handler));
-    let server =
-        serve(&env, ([127, 0, 0, 1], 0).into(), ListenerOptions::new("test"), routes).await.expect("a free port");
-    let control_plane = FailoverClient::new(Client::new(None, None), &[server.address]);
+    let (_server, control_plane) = start_control_plane(&env, get(handler)).await;
     for is_long_poll in [false, true, false] {
         assert_eq!(live_settings.poll_and_save(&control_plane, &env).await.is_err(), is_long_poll);
     }

@@ -183,6 +183,9 @@ async fn expiry_error_says_whose_certificate_expired_and_when() {
     let subscriber = tracing_subscriber::fmt().with_writer(move || log_writer.clone()).finish();
     let _subscriber_guard = tracing::subscriber::set_default(subscriber);
     let renewal_advice = "renew it with `bulkhead tls renew`";
+    let expiry_error = |owner: &str, date: &str| {
+        ClientError::CertificateRejected(format!("the certificate of {owner} expired on {date}; {renewal_advice}"))
+    };
     let valid_files = test_ca.issue("good", LOOPBACK);
 
     let server =
@@ -190,13 +193,7 @@ async fn expiry_error_says_whose_certificate_expired_and_when() {
 
     let error =
         call(client_with_identity(&valid_files), &server).await.expect_err("the server's certificate has expired");
-    let address = server.address;
-    assert_eq!(
-        error,
-        ClientError::CertificateRejected(format!(
-            "the certificate of {address} expired on 2018-01-01; {renewal_advice}"
-        ))
-    );
+    assert_eq!(error, expiry_error(&server.address.to_string(), "2018-01-01"));
     log.assert_contains(&error.to_string().replace("no connection: ", ""));
 
     let server = start_server(&open_transport_security(&valid_files)).await;
@@ -206,12 +203,7 @@ async fn expiry_error_says_whose_certificate_expired_and_when() {
     let body = "x".repeat(1 << 20);
     let result = tls_client.call_json::<_, ()>(Method::POST, server.address, "/nothing", Some(&body), TIMEOUT).await;
     let error = result.expect_err("the client's certificate has expired");
-    assert_eq!(
-        error,
-        ClientError::CertificateRejected(format!(
-            "the certificate of this process expired on 2019-01-01; {renewal_advice}"
-        ))
-    );
+    assert_eq!(error, expiry_error("this process", "2019-01-01"));
 
     log.assert_contains(&format!("the certificate of the client {LOOPBACK} expired on 2019-01-01; {renewal_advice}"));
     // By now, the server with the expired certificate has read the client's TLS alert.

@@ -7,7 +7,7 @@ use axum::{
     http::{Request, StatusCode},
     middleware,
     response::Response,
-    routing::{get, put},
+    routing::{MethodRouter, get, put},
 };
 use bulkhead_model::IpNetwork;
 use bulkhead_service::{
@@ -49,6 +49,26 @@ fn routes() -> Router {
         .route("/store", put(consume_body))
         .route("/refuse", put(|| async { StatusCode::FORBIDDEN }))
         .route("/peer", get(|Extension(peer): Extension<ClientAddress>| async move { peer.0.to_string() }))
+}
+
+/// Returns a route whose response never ends, a notification that the response was dropped, and the number of bytes
+/// that it has produced.
+fn endless_route() -> (MethodRouter, Arc<Notify>, Arc<AtomicUsize>) {
+    let body_dropped = Arc::new(Notify::new());
+    let produced_bytes = Arc::new(AtomicUsize::new(0));
+    let drop_notifier = Arc::clone(&body_dropped);
+    let byte_counter = Arc::clone(&produced_bytes);
+
+    let route = get(move || {
+        let guard = NotifyOnDrop(Arc::clone(&drop_notifier));
+        let byte_counter = Arc::clone(&byte_counter);
+        std::future::ready(Body::from_stream(futures::stream::repeat_with(move || {
+            let _captured_guard = &guard;
+            byte_counter.fetch_add(64 << 10, Ordering::Relaxed);
+            Ok::<_, std::io::Error>(vec![0; 64 << 10])
+        })))
+    });
+    (route, body_dropped, produced_bytes)
 }
 
 async fn start_server(options: ListenerOptions, routes: Router) -> ServerHandle {
@@ -191,23 +211,7 @@ async fn stalled_body_is_an_error_for_the_handler() {
 #[tokio::test]
 async fn non_reading_client_is_disconnected_with_little_data_buffered() {
     let options = ListenerOptions { stall_timeout: Duration::from_millis(100), ..options() };
-    let body_dropped = Arc::new(Notify::new());
-    let produced_bytes = Arc::new(AtomicUsize::new(0));
-    let drop_notifier = Arc::clone(&body_dropped);
-    let byte_counter = Arc::clone(&produced_bytes);
-
-    let endless_route = get(move || {
-        let guard = NotifyOnDrop(Arc::clone(&drop_notifier));
-        let byte_counter = Arc::clone(&byte_counter);
-        async move {
-            Body::from_stream(futures::stream::repeat_with(move || {
-                let _captured_guard = &guard;
-                byte_counter.fetch_add(64 << 10, Ordering::Relaxed);
-                Ok::<_, std::io::Error>(vec![0; 64 << 10])
-            }))
-        }
-    });
-
+    let (endless_route, body_dropped, produced_bytes) = endless_route();
     let server = start_server(options, Router::new().route("/endless", endless_route)).await;
     let mut stream = connect(&server).await;
     stream.write_all(b"GET /endless HTTP/1.1\r\nHost: h\r\n\r\n").await.expect("connected");
@@ -222,16 +226,7 @@ async fn non_reading_client_is_disconnected_with_little_data_buffered() {
 async fn response_that_allows_read_pauses_is_exempt_from_the_stall_timeout() {
     const RESPONSE_BYTES: usize = 8 << 20;
     let options = ListenerOptions { stall_timeout: Duration::from_millis(100), ..options() };
-    let body_dropped = Arc::new(Notify::new());
-    let drop_notifier = Arc::clone(&body_dropped);
-    let endless_route = get(move || {
-        let guard = NotifyOnDrop(Arc::clone(&drop_notifier));
-        std::future::ready(Body::from_stream(futures::stream::repeat_with(move || {
-            let _captured_guard = &guard;
-            Ok::<_, std::io::Error>(vec![0; 64 << 10])
-        })))
-    });
-
+    let (endless_route, body_dropped, _) = endless_route();
     let pausable_route =
         get(|| async { (axum::Extension(bulkhead_service::http::AllowReadPauses), vec![0_u8; RESPONSE_BYTES]) });
     let server =
@@ -249,18 +244,7 @@ async fn response_that_allows_read_pauses_is_exempt_from_the_stall_timeout() {
 async fn slow_reader_is_disconnected_even_without_stalling() {
     let options =
         ListenerOptions { slow_client_lag_max: Duration::from_millis(200), bytes_per_second_min: 1 << 40, ..options() };
-    let body_dropped = Arc::new(Notify::new());
-    let drop_notifier = Arc::clone(&body_dropped);
-    let endless_route = get(move || {
-        let guard = NotifyOnDrop(Arc::clone(&drop_notifier));
-        async move {
-            Body::from_stream(futures::stream::repeat_with(move || {
-                let _captured_guard = &guard;
-                Ok::<_, std::io::Error>(vec![0; 64 << 10])
-            }))
-        }
-    });
-
+    let (endless_route, body_dropped, _) = endless_route();
     let server = start_server(options, Router::new().route("/endless", endless_route)).await;
     let mut stream = connect(&server).await;
     stream.write_all(b"GET /endless HTTP/1.1\r\nHost: h\r\n\r\n").await.expect("connected");

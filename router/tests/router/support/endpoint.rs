@@ -3,7 +3,7 @@
 
 use super::{
     ACCESS_KEY_ID, FakeControlPlane, FakeNode, TIMEOUT, add_cell_with_other_account, any_port, build_routing_table,
-    node_routes, send, start_router, test_account_id,
+    node_routes, send, start_router_for, test_account_id,
 };
 use bulkhead_model::{
     AccessKeyId, AccountId, Epoch,
@@ -87,9 +87,7 @@ impl EndpointFixture {
         add_cell_with_other_account(&mut table, "c2", &[c2_node.address]);
         table.buckets.insert("foreign".into(), AccountId::new(AccountId::FIRST + 1).expect("in range"));
 
-        let control_plane = FakeControlPlane::start(table).await;
-        let dir = tempfile::tempdir().expect("a directory");
-        let router = start_router(dir.path(), control_plane.address()).await;
+        let (router, control_plane, dir) = start_router_for(table).await;
 
         // In the endpoint's list of nodes, the local node has the address of `c1_node` instead of that of `local_node`.
         // If the endpoint wrongly called its own node over the network, the request would show up at `c1_node`.

@@ -100,10 +100,16 @@ impl RouterFixture {
         }
 
         let node_refs: Vec<&FakeNode> = fake_nodes.iter().collect();
-        let control_plane = FakeControlPlane::start(build_routing_table(1, ("c1", 1), &[("c1", &node_refs)])).await;
-        let dir = tempfile::tempdir().expect("a temporary directory");
-        let router = start_router(dir.path(), control_plane.address()).await;
+        let (router, control_plane, dir) =
+            start_router_for(build_routing_table(1, ("c1", 1), &[("c1", &node_refs)])).await;
         Self { nodes: fake_nodes, control_plane, router, dir }
+    }
+
+    /// Like [`Self::start`], but every node performs `action` for its first request.
+    pub async fn start_with_first_action(node_count: usize, action: &NodeAction) -> Self {
+        let fixture = Self::start(node_count).await;
+        fixture.enqueue_on_all(action);
+        fixture
     }
 
     /// Queues `action` on every node.
@@ -124,6 +130,14 @@ impl RouterFixture {
 /// Starts a router that keeps its files in `dir`, and waits until it has loaded or fetched a routing table.
 pub async fn start_router(dir: &Path, control_plane: SocketAddr) -> RunningRouter {
     start_router_with(dir, control_plane, None, TrustedProxies::default()).await
+}
+
+/// Starts a control plane that serves `table`, and a router that keeps its files in the returned directory.
+pub async fn start_router_for(table: RoutingTable) -> (RunningRouter, FakeControlPlane, TempDir) {
+    let control_plane = FakeControlPlane::start(table).await;
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let router = start_router(dir.path(), control_plane.address()).await;
+    (router, control_plane, dir)
 }
 
 /// Like [`start_router`], with an optional TLS listener and trusted proxies.
@@ -211,6 +225,11 @@ pub async fn send_raw(stream: &mut (impl AsyncRead + AsyncWrite + Unpin), bytes:
 
     timeout(TIMEOUT, read).await.expect("a response in time");
     String::from_utf8_lossy(&response).into_owned()
+}
+
+/// The value of the header `name` in each of `requests`.
+pub fn header_values(requests: &[ReceivedRequest], name: &str) -> Vec<Option<String>> {
+    requests.iter().map(|request| request.header(name).map(str::to_owned)).collect()
 }
 
 pub fn body_text(response: &Response<Bytes>) -> String {

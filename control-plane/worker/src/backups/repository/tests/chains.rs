@@ -79,8 +79,7 @@ impl BackupFixture {
 
 #[tokio::test]
 async fn incremental_backup_restores_newest_version_of_every_key() {
-    let fixture = BackupFixture::new().await;
-    let repository = fixture.open_repository().await;
+    let (fixture, repository) = BackupFixture::with_repository().await;
     let mut points = vec![fixture.start_unsigned_chain(&repository, "a").await];
     for key in ["b", "a"] {
         points.push(fixture.put_and_back_up(&repository, key).await.expect("backed up"));
@@ -95,8 +94,7 @@ async fn incremental_backup_restores_newest_version_of_every_key() {
 
 #[tokio::test]
 async fn restore_counts_stored_and_intact_objects_and_lists_skipped_ones() {
-    let fixture = BackupFixture::new().await;
-    let repository = fixture.open_repository().await;
+    let (fixture, repository) = BackupFixture::with_repository().await;
     let first_backup = fixture.start_unsigned_chain(&repository, "in a damaged pack").await;
     let pack_file = fixture.pack_file_path(&first_backup);
     fixture.cell.lock().keys.extend(["skipped", "intact"].map(String::from));
@@ -112,8 +110,7 @@ async fn restore_counts_stored_and_intact_objects_and_lists_skipped_ones() {
 
 #[tokio::test]
 async fn unusable_backup_is_replaced_even_if_chain_is_not_marked_damaged() {
-    let mut fixture = BackupFixture::new().await;
-    let repository = fixture.open_repository().await;
+    let (mut fixture, repository) = BackupFixture::with_repository().await;
     let first_backup = fixture.put_and_back_up(&repository, "a").await.expect("backed up");
     fixture.source.needs_full_backup = true;
     assert_ne!(fixture.put_and_back_up(&repository, "b").await.expect("backed up").chain, first_backup.chain);
@@ -128,8 +125,7 @@ async fn damaged_index_file_or_incomplete_pack_file_starts_new_chain() {
         .into_iter()
         .chain(pack_file_damages.map(|damage| (false, damage)))
     {
-        let fixture = BackupFixture::new().await;
-        let repository = fixture.open_repository().await;
+        let (fixture, repository) = BackupFixture::with_repository().await;
         let first_backup = fixture.put_and_back_up(&repository, "a").await.expect("backed up");
         let file =
             if is_index_file { fixture.index_file_path(&first_backup) } else { fixture.pack_file_path(&first_backup) };
@@ -149,8 +145,7 @@ async fn damaged_index_file_or_incomplete_pack_file_starts_new_chain() {
 
 #[tokio::test]
 async fn damaged_newest_index_file_is_reported_as_unreadable_backup() {
-    let fixture = BackupFixture::new().await;
-    let repository = fixture.open_repository().await;
+    let (fixture, repository) = BackupFixture::with_repository().await;
     let first_backup = fixture.put_and_back_up(&repository, "a").await.expect("backed up");
     let second_backup = fixture.put_and_back_up(&repository, "b").await.expect("backed up");
     Damage::CorruptFirstRecord.apply(&fixture.index_file_path(&second_backup));
@@ -163,8 +158,7 @@ async fn damaged_newest_index_file_is_reported_as_unreadable_backup() {
 
 #[tokio::test]
 async fn chain_marked_damaged_is_replaced_once_even_if_clock_goes_back() {
-    let fixture = BackupFixture::new().await;
-    let repository = fixture.open_repository().await;
+    let (fixture, repository) = BackupFixture::with_repository().await;
     let first_backup = fixture.put_and_back_up(&repository, "a").await.expect("backed up");
     for _ in 0..2 {
         repository

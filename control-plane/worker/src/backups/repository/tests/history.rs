@@ -21,8 +21,7 @@ async fn start_delayed_backup(fixture: &BackupFixture, repository: &BackupReposi
 
 #[tokio::test]
 async fn purge_applies_to_chain_written_after_it() {
-    let fixture = BackupFixture::new().await;
-    let repository = fixture.open_repository().await;
+    let (fixture, repository) = BackupFixture::with_repository().await;
     let delayed_chain = start_delayed_backup(&fixture, &repository).await;
     repository
         .record_events(account(), &[HistoryEvent::Purged(fixture.env.clock.wall_time())])
@@ -35,8 +34,7 @@ async fn purge_applies_to_chain_written_after_it() {
 
 #[tokio::test]
 async fn account_stays_purged_until_next_backup_despite_clock_skew() {
-    let fixture = BackupFixture::new().await;
-    let repository = fixture.open_repository().await;
+    let (fixture, repository) = BackupFixture::with_repository().await;
     let mut last_backup = fixture.put_and_back_up(&repository, "a").await.expect("backed up");
     for at in [last_backup.at.minus(days(1)), last_backup.at.plus(days(1))] {
         repository.record_events(account(), &[HistoryEvent::Purged(at)]).await.expect("recorded");
@@ -51,8 +49,7 @@ async fn account_stays_purged_until_next_backup_despite_clock_skew() {
 
 #[tokio::test]
 async fn late_worker_or_event_does_not_recreate_removed_backups() {
-    let fixture = BackupFixture::new().await;
-    let repository = fixture.open_repository().await;
+    let (fixture, repository) = BackupFixture::with_repository().await;
     let delayed_chain = start_delayed_backup(&fixture, &repository).await;
     repository.remove_account(account()).await.expect("removed");
     assert!(matches!(fixture.write_backup(&repository, delayed_chain).await, Err(BackupError::Refused(_))));
@@ -65,8 +62,7 @@ async fn late_worker_or_event_does_not_recreate_removed_backups() {
 
 #[tokio::test]
 async fn backup_finished_after_failover_gets_time_of_failover() {
-    let fixture = BackupFixture::new().await;
-    let repository = fixture.open_repository().await;
+    let (fixture, repository) = BackupFixture::with_repository().await;
     let first_backup = fixture.put_and_back_up(&repository, "a").await.expect("backed up");
     let delayed_chain = start_delayed_backup(&fixture, &repository).await;
     let left_at = first_backup.at.plus(days(1));

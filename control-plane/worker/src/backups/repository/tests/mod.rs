@@ -92,6 +92,12 @@ impl BackupFixture {
         Self { env, dir, cell, source, target, reports: Arc::default() }
     }
 
+    async fn with_repository() -> (Self, BackupRepository) {
+        let fixture = Self::new().await;
+        let repository = fixture.open_repository().await;
+        (fixture, repository)
+    }
+
     /// Runs a task as a transfer worker does, after converting it to JSON and back.
     async fn run_task<T: Task>(&self, task: T) -> Result<T::Report, TaskError> {
         let task: T = serde_json::from_str(&serde_json::to_string(&task).expect("plain data")).expect("a task");

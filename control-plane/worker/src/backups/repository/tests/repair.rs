@@ -25,8 +25,7 @@ fn lost_chunk(blob: u128) -> LostChunk {
 
 #[tokio::test]
 async fn failed_inline_search_is_reported_only_if_chunk_remains_lost() {
-    let fixture = BackupFixture::new().await;
-    let repository = fixture.open_repository().await;
+    let (fixture, repository) = BackupFixture::with_repository().await;
     fixture.cell.lock().inline_bodies.push((9, "inline".into()));
     fixture.start_unsigned_chain(&repository, "0").await;
     fixture.cell.lock().inline_bodies.clear();

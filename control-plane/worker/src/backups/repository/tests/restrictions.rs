@@ -18,8 +18,7 @@ fn revocations(numbers: impl IntoIterator<Item = u64>) -> Restrictions {
 
 #[tokio::test]
 async fn restrictions_are_written_only_if_they_are_new_and_the_account_has_backups() {
-    let fixture = BackupFixture::new().await;
-    let repository = fixture.open_repository().await;
+    let (fixture, repository) = BackupFixture::with_repository().await;
     let update = async |number| repository.update_restrictions(account(), &revocations([number]), false).await;
     assert_eq!((update(0).await, repository.list_accounts().await), (Ok(false), Ok(Vec::new())));
 
@@ -36,8 +35,7 @@ async fn restrictions_are_written_only_if_they_are_new_and_the_account_has_backu
 
 #[tokio::test]
 async fn concurrent_writers_lose_no_restriction() {
-    let fixture = BackupFixture::new().await;
-    let repository = fixture.open_repository().await;
+    let (fixture, repository) = BackupFixture::with_repository().await;
     let chain = fixture.put_and_back_up(&repository, "a").await.expect("backed up").chain;
     let save = async |number| repository.save_restrictions(account(), &chain, &revocations([number])).await;
 
@@ -50,8 +48,7 @@ async fn concurrent_writers_lose_no_restriction() {
 
 #[tokio::test]
 async fn damaged_restrictions_file_is_replaced_only_on_request() {
-    let fixture = BackupFixture::new().await;
-    let repository = fixture.open_repository().await;
+    let (fixture, repository) = BackupFixture::with_repository().await;
     let chain = fixture.put_and_back_up(&repository, "a").await.expect("backed up").chain;
     let update = async |number, skips| repository.update_restrictions(account(), &revocations([number]), skips).await;
     assert_eq!([update(0, false).await, update(1, false).await], [Ok(true), Ok(true)]);

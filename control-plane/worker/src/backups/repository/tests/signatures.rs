@@ -18,8 +18,7 @@ async fn expired_chain_is_kept_if_the_worker_has_altered_its_successor() {
     ];
 
     for (number, (alter, is_authentic)) in cases.into_iter().enumerate() {
-        let fixture = BackupFixture::new().await;
-        let repository = fixture.open_repository().await;
+        let (fixture, repository) = BackupFixture::with_repository().await;
         fixture.put_and_back_up(&repository, "a").await.expect("backed up");
         fixture.advance_clock(days(31));
         alter(&mut fixture.cell.lock());
@@ -41,16 +40,14 @@ async fn backup_counts_only_if_the_cell_has_signed_it_for_this_attempt() {
         |page| page.digests.iter_mut().for_each(|digests| digests.account.rows += 1),
     ];
     for alter in alterations {
-        let fixture = BackupFixture::new().await;
-        let repository = fixture.open_repository().await;
+        let (fixture, repository) = BackupFixture::with_repository().await;
         fixture.cell.lock().alter_page = Some(alter);
 
         assert!(fixture.put_and_back_up(&repository, "a").await.is_err());
         assert_eq!(repository.stored_backups().await.points, []);
     }
 
-    let fixture = BackupFixture::new().await;
-    let repository = fixture.open_repository().await;
+    let (fixture, repository) = BackupFixture::with_repository().await;
     let later_attempt = backup::BackupSource { read_at: Timestamp(1), ..BackupFixture::new().await.source };
     let later_attempt = backup::BackupSource { cell_client: fixture.source.cell_client.clone(), ..later_attempt };
     let result =
@@ -60,8 +57,7 @@ async fn backup_counts_only_if_the_cell_has_signed_it_for_this_attempt() {
 
 #[tokio::test]
 async fn unsigned_chain_is_extended_until_a_full_backup_is_due() {
-    let fixture = BackupFixture::new().await;
-    let repository = fixture.open_repository().await;
+    let (fixture, repository) = BackupFixture::with_repository().await;
     let unsigned = fixture.start_unsigned_chain(&repository, "a").await;
 
     assert_eq!(fixture.put_and_back_up(&repository, "b").await.expect("backed up").chain, unsigned.chain);

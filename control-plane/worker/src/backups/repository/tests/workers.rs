@@ -16,8 +16,7 @@ use futures::{FutureExt as _, future::ready};
 use std::fs;
 
 async fn fixture_with_one_backup() -> (BackupFixture, BackupRepository, BackupPoint, ChainHandle) {
-    let fixture = BackupFixture::new().await;
-    let repository = fixture.open_repository().await;
+    let (fixture, repository) = BackupFixture::with_repository().await;
     let point = fixture.start_unsigned_chain(&repository, "a").await;
     let handle = repository.chain_handle(&repository.load_chain(account(), &point).await.expect("a chain"));
     (fixture, repository, point, handle)
