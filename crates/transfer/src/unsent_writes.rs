@@ -247,9 +247,9 @@ mod tests {
 
     #[test]
     fn expelled_index_summary_keeps_its_released_json() {
-        let json = serde_json::json!({ "accounts": [], "copies": [], "last_change": 5 });
-        let summary: ExpelledIndexSummary = serde_json::from_value(json.clone()).expect("valid");
-        assert_eq!(serde_json::to_value(summary).expect("valid"), json);
+        let json = r#"{"accounts":[],"copies":[],"last_change":5}"#;
+        let summary: ExpelledIndexSummary = serde_json::from_str(json).expect("valid");
+        assert_eq!(serde_json::to_string(&summary).expect("valid"), json);
     }
 
     #[test]
