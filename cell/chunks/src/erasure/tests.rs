@@ -229,7 +229,7 @@ async fn encoding_reads_local_copy_even_while_other_reads_use_it() {
     let cell = TestCell::new(SHARDS_AND_COPIES).await;
     let mut members = cell.store.replica_nodes(chunk_id(1));
     members[0].node = cell.store.node();
-    cell.store.set_topology(Topology::new(loopback_members(9)));
+    cell.store.set_topology(Topology::new(members));
     cell.store.local_store().put(chunk(1, CHUNK_LEN), deadline()).await.expect("stored");
     let _other_read = cell.store.inner.repair_read_counts.start_read(cell.store.node());
     let (source, _) =
