@@ -1,7 +1,7 @@
 //! The Raft group's format version: the newest data format that all of its members can read.
 //!
 //! The version starts at [`BASE_FORMAT_VERSION`] and never decreases. It is raised by a log entry, either to a format
-//! that every member reports that it can read, or to the [floor](crate::floor). The leader rejects commands in newer
+//! that every member reports that it can read, or to the [`floor`]. The leader rejects commands in newer
 //! formats, so no member ever receives a command that it cannot read. A node whose build cannot read the group's
 //! version does not start, cannot be added to the group, and does not install the group's checkpoints. This module must
 //! not depend on the contents of the formats.

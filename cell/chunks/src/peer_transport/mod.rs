@@ -33,7 +33,7 @@ pub trait PeerTransport: Send + Sync {
         deadline: Instant,
     ) -> Result<(), ReplicaWriteError>;
 
-    /// Runs [`LocalStore::replace_wrong_copies`] on `peer`, which replaces its copy of the chunk if the bytes differ.
+    /// Runs [`crate::LocalStore::replace_wrong_copies`] on `peer`, which replaces its copy if the bytes differ.
     ///
     /// # Errors
     /// Returns a [`ReplicaWriteError`] if the peer did not confirm the call. The copy may still have been replaced.
