@@ -8,6 +8,7 @@ pub mod backoff;
 pub mod blueprint;
 mod blueprint_sizes;
 pub mod certification;
+pub mod clock;
 pub mod erasure;
 pub mod error_text;
 pub mod fence;

@@ -5,7 +5,10 @@
 //! shutdown.
 
 use crate::limits::TIMER_GRANULARITY;
-use bulkhead_model::Timestamp;
+use bulkhead_model::{
+    Timestamp,
+    clock::{ClockJump, ClockReport, limit_stored_time},
+};
 use futures::{FutureExt as _, future::BoxFuture};
 use parking_lot::Mutex;
 use rand::{Rng as _, SeedableRng, rngs::StdRng};
@@ -56,11 +59,21 @@ pub struct Clock {
     manual_time: Option<Arc<Mutex<Timestamp>>>,
     /// The wall time that was agreed with other nodes, and the monotonic instant at which it was set.
     agreed_time: Arc<Mutex<Option<(Timestamp, Instant)>>>,
+    /// `None` in a process that keeps no trusted time, and so follows its clock wherever it goes.
+    trusted_time: Arc<Mutex<Option<TrustedTime>>>,
     /// Whether this node has peers but has not yet agreed on the time with them.
     is_unconfirmed: Arc<AtomicBool>,
     /// The instant from which [`Clock::sleep_coarse`] counts multiples of [`TIMER_GRANULARITY`]. It is set by the first
     /// sleep that is rounded.
     rounding_origin: Arc<OnceLock<Instant>>,
+}
+
+/// The [trusted time](bulkhead_model::clock) at the monotonic instant `set_at`.
+#[derive(Debug, Clone, Copy)]
+struct TrustedTime {
+    time: Timestamp,
+    set_at: Instant,
+    tracked_since: Timestamp,
 }
 
 impl Clock {
@@ -73,6 +86,7 @@ impl Clock {
         Self {
             manual_time,
             agreed_time: Arc::default(),
+            trusted_time: Arc::default(),
             is_unconfirmed: Arc::default(),
             rounding_origin: Arc::default(),
         }
@@ -103,9 +117,81 @@ impl Clock {
         sleep_until(target - Duration::from_nanos_u128(remainder_nanos))
     }
 
-    /// Returns the wall time, for timestamps. If this node has agreed on a time with its peers, this is that time plus
-    /// the monotonic time that has passed since. Otherwise it is the machine's clock. It may jump.
+    /// Returns the wall time, for dates and for the expiry of credentials. During a [jump](Clock::jump), it is the later
+    /// of the clock and the trusted time. It may jump in both directions.
     pub fn wall_time(&self) -> Timestamp {
+        let (clock_time, jump) = self.read();
+        jump.map_or(clock_time, ClockJump::later)
+    }
+
+    /// Returns the time for decisions that cannot be undone, such as deletions and the end of locks. It equals
+    /// [`Clock::wall_time`], except that during a [jump](Clock::jump) it is the earlier of the two times.
+    pub fn expiry_time(&self) -> Timestamp {
+        let (clock_time, jump) = self.read();
+        jump.map_or(clock_time, ClockJump::earlier)
+    }
+
+    /// Returns the time by which things expire in a replicated store whose own time is `stored_time`. That is
+    /// `stored_time`, unless it is far ahead of [`Clock::expiry_time`] in a process that keeps a trusted time.
+    pub fn expiry_time_at(&self, stored_time: Timestamp) -> Timestamp {
+        if self.report().is_some() { limit_stored_time(stored_time, self.expiry_time()) } else { stored_time }
+    }
+
+    /// Returns the difference between the clock and the trusted time, if it exceeds the tolerance.
+    pub fn jump(&self) -> Option<ClockJump> {
+        self.read().1
+    }
+
+    fn read(&self) -> (Timestamp, Option<ClockJump>) {
+        self.report().map_or_else(|| (self.unchecked_time(), None), |report| (report.clock_time, report.jump()))
+    }
+
+    /// Returns the clock and the trusted time, or `None` if this process keeps no trusted time.
+    pub fn report(&self) -> Option<ClockReport> {
+        let trusted_time = *self.trusted_time.lock();
+        trusted_time.map(|trusted_time| self.report_of(trusted_time))
+    }
+
+    fn report_of(&self, TrustedTime { time, set_at, tracked_since }: TrustedTime) -> ClockReport {
+        let clock_time = self.unchecked_time();
+        let trusted_time = time.plus(self.now().saturating_duration_since(set_at));
+        let trusted_time = ClockJump::between(clock_time, trusted_time).map_or(clock_time, |_| trusted_time);
+        ClockReport { clock_time, trusted_time, tracked_since }
+    }
+
+    /// Starts to keep a trusted time, or replaces it. From now on, a clock that leaves it is a [jump](Clock::jump).
+    pub fn set_trusted_time(&self, time: Timestamp, tracked_since: Timestamp) {
+        *self.trusted_time.lock() = Some(TrustedTime { time, set_at: self.now(), tracked_since });
+    }
+
+    /// Moves the trusted time to the clock, unless the clock has jumped, so that drift does not add up to a jump.
+    pub fn follow_clock(&self) {
+        self.update_trusted_time(|report| report.jump().is_none().then_some(report));
+    }
+
+    /// Lets another node's report [confirm or question](ClockReport::corrected_by) this clock.
+    pub fn compare_with(&self, other: ClockReport) {
+        self.update_trusted_time(|report| report.corrected_by(other));
+    }
+
+    /// Trusts the clock as it is now, because an operator has confirmed it.
+    pub fn confirm(&self) {
+        self.update_trusted_time(|report| {
+            Some(ClockReport { trusted_time: report.clock_time, tracked_since: Timestamp(0), ..report })
+        });
+    }
+
+    fn update_trusted_time(&self, update: impl FnOnce(ClockReport) -> Option<ClockReport>) {
+        let mut trusted_time = self.trusted_time.lock();
+        if let Some(report) = trusted_time.and_then(|trusted_time| update(self.report_of(trusted_time))) {
+            let ClockReport { trusted_time: time, tracked_since, .. } = report;
+            *trusted_time = Some(TrustedTime { time, set_at: self.now(), tracked_since });
+        }
+    }
+
+    /// Returns the clock, whether or not it is trusted. If this node has agreed on a time with its peers, this is that
+    /// time plus the monotonic time that has passed since. Otherwise it is the machine's clock.
+    pub fn unchecked_time(&self) -> Timestamp {
         let agreed_time = *self.agreed_time.lock();
         match agreed_time {
             Some((time, set_at)) => time.plus(self.now().saturating_duration_since(set_at)),
@@ -374,6 +460,34 @@ mod tests {
         clock.set_manual_time(Timestamp(7));
         assert_eq!(clock.machine_time(), Timestamp(7));
         assert!((1_000_000..1_060_000).contains(&clock.wall_time().0), "{:?}", clock.wall_time());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn jumped_clock_dates_with_the_later_time_and_expires_by_the_earlier() {
+        let hours = Duration::from_hours;
+        let start = Timestamp(1_750_000_000_000);
+        let clock = Clock::manual(start);
+        clock.set_trusted_time(start, start);
+        let times = || (clock.expiry_time(), clock.wall_time());
+
+        clock.set_manual_time(start.plus(hours(1)));
+        assert_eq!((times(), clock.jump()), ((start.plus(hours(1)), start.plus(hours(1))), None));
+
+        clock.set_manual_time(start.plus(hours(100)));
+        clock.follow_clock();
+        tokio::time::advance(hours(2)).await;
+        assert_eq!(times(), (start.plus(hours(2)), start.plus(hours(100))));
+        assert_eq!(clock.expiry_time_at(clock.wall_time()), start.plus(hours(2)));
+
+        clock.set_manual_time(start.minus(hours(100)));
+        assert_eq!(times(), (start.minus(hours(100)), start.plus(hours(2))));
+
+        clock.set_manual_time(start.plus(hours(2)));
+        assert_eq!(clock.jump(), None, "the clock has returned");
+
+        clock.set_manual_time(start.plus(hours(100)));
+        clock.confirm();
+        assert_eq!(times(), (start.plus(hours(100)), start.plus(hours(100))));
     }
 
     #[test]
