@@ -7,14 +7,16 @@ use bulkhead_agent::{
     overrides::{Overrides, read_table},
 };
 use bulkhead_hosting::{
+    earlier_paths,
     files::{to_toml, write_if_changed},
+    host_config::{DIR_NAME, with_local_paths},
     host_dir::{HostDir, HostIdentity},
     protocol::{HostDesiredState, NodeRef},
     server_state::InternalAddresses,
     takeover,
 };
 use bulkhead_model::NodeId;
-use bulkhead_service::{build, config};
+use bulkhead_service::{build, config, isolation::Isolation};
 use std::{
     net::{SocketAddr, TcpListener},
     path::{Path, PathBuf},
@@ -42,8 +44,9 @@ pub struct ConfigFile {
 }
 
 impl ConfigFile {
-    fn new(process: &DesiredProcess, table: &Table) -> Self {
-        let text = format!("# Written by `bulkhead server`. Make changes with a fleet file.\n{}", to_toml(table));
+    fn new(host_dir: &HostDir, process: &DesiredProcess, table: &Table) -> Self {
+        let settings = with_local_paths(&to_toml(table), &host_dir.file_path(DIR_NAME));
+        let text = format!("# Written by `bulkhead server`. Make changes with a fleet file.\n{settings}");
         Self { path: process.config_file.clone(), text }
     }
 
@@ -82,6 +85,16 @@ impl Layout {
         if self.has_control_plane { Ok(vec![self.internal.api]) } else { self.host_api_addresses() }
     }
 
+    /// Records a move of the directory, and returns the restrictions that keep a copy away from its original. A server
+    /// on the loopback interface has no peer but itself.
+    pub fn isolation(&self) -> anyhow::Result<Isolation> {
+        let InternalAddresses { api, control_plane_peer, enrolment, node_s3, node_admin, node_peer, router_admin } =
+            self.internal;
+        let own_addresses = vec![api, control_plane_peer, enrolment, node_s3, node_admin, node_peer, router_admin];
+        let dir = earlier_paths::update(&self.host_dir)?;
+        Ok(Isolation { dir, only_peers: api.ip().is_loopback().then_some(own_addresses) })
+    }
+
     pub fn generate_configs(&self) -> anyhow::Result<Configs> {
         self.generate_configs_with(&self.overrides())
     }
@@ -105,12 +118,12 @@ impl Layout {
         table.insert("apis".into(), vec![self.internal.api.to_string()].into());
         // Probes would keep an idle disk busy.
         table.entry("probe_seconds").or_insert(Value::Integer(0));
-        let control_plane = ConfigFile::new(&process, &table);
+        let control_plane = ConfigFile::new(&self.host_dir, &process, &table);
 
         let process = generator.node(&self.node, &self.identity.region)?;
         let mut table: Table = process.config.parse()?;
         table.insert("control_plane".into(), apis.clone());
-        let node = ConfigFile::new(&process, &table);
+        let node = ConfigFile::new(&self.host_dir, &process, &table);
 
         let process = generator.router()?;
         let mut table: Table = process.config.parse()?;
@@ -119,7 +132,7 @@ impl Layout {
         table.insert("control_plane".into(), apis);
         self.confine_listeners(&mut table)?;
         self.configure_console(&mut table)?;
-        Ok(Configs { control_plane, node, router: ConfigFile::new(&process, &table) })
+        Ok(Configs { control_plane, node, router: ConfigFile::new(&self.host_dir, &process, &table) })
     }
 
     /// Gives the IP address of S3 to each listener that the fleet's configuration puts on all interfaces. That

@@ -175,6 +175,7 @@ impl Server {
     }
 
     async fn serve(&self, state: ServerState, parts: &mut Parts) -> anyhow::Result<StopReason> {
+        parts.isolation = Arc::new(self.layout.isolation()?);
         let (configs, overrides) = working_overrides::choose_configs(&self.layout, self.has_node)?;
         if self.layout.has_control_plane {
             // The node calls the control plane while it starts.

@@ -4,9 +4,9 @@
 use crate::configs::ConfigFile;
 use anyhow::{Context as _, anyhow};
 use bulkhead_router::{RunningRouter, console::ConsoleFactory};
-use bulkhead_service::{Env, config, telemetry::Metrics};
+use bulkhead_service::{Env, config, isolation::Isolation, telemetry::Metrics};
 use futures::future::select_all;
-use std::{future::pending, net::SocketAddr};
+use std::{future::pending, net::SocketAddr, sync::Arc};
 
 pub struct Parts {
     /// The metrics of the process, with the gauges of the parts that have started.
@@ -16,15 +16,25 @@ pub struct Parts {
     control_plane: Option<bulkhead_control_plane::node::Node>,
     router: Option<RunningRouter>,
     envs: Vec<Env>,
+    /// Applies to the parts that start from now on.
+    pub isolation: Arc<Isolation>,
 }
 
 impl Parts {
     pub fn new(metrics: Metrics, env: Env) -> Self {
-        Self { metrics, node: None, node_address: None, control_plane: None, router: None, envs: vec![env] }
+        Self {
+            metrics,
+            node: None,
+            node_address: None,
+            control_plane: None,
+            router: None,
+            envs: vec![env],
+            isolation: Arc::default(),
+        }
     }
 
     fn new_env(&mut self) -> Env {
-        let env = Env::system();
+        let env = Env { isolation: Arc::clone(&self.isolation), ..Env::system() };
         self.envs.push(env.clone());
         env
     }

@@ -1,7 +1,7 @@
 //! Stores the configuration that all hosts of a fleet share in a host's data directory.
 
-use crate::{error::HostError, files::to_toml, host_dir};
-use bulkhead_service::secret_file::SecretFile;
+use crate::{earlier_paths, error::HostError, files::to_toml, host_dir};
+use bulkhead_service::{isolation::FLEET_FILES_DIR, secret_file::SecretFile};
 use sha2::{Digest as _, Sha256};
 use std::path::Path;
 use toml::{Table, Value};
@@ -9,7 +9,7 @@ use toml::{Table, Value};
 pub use bulkhead_api::hosts::config::{DistributedConfig, HostConfig, HostFile, OVERRIDE_FILES, Recipients};
 
 /// The folder in a host's data directory that receives the overrides and files.
-pub const DIR_NAME: &str = "fleet.d";
+pub const DIR_NAME: &str = FLEET_FILES_DIR;
 /// The file in [`DIR_NAME`] that holds the configuration as the host received it.
 const RECEIVED_FILE_NAME: &str = ".received.json";
 
@@ -30,24 +30,17 @@ pub fn earlier_key_digests(file: &HostFile) -> Option<Vec<String>> {
     Some((1..keys.accepted.len()).map(digest).collect())
 }
 
-/// Changes a path in another machine's data directory to that of this machine's copy of the file, and returns whether
-/// it did. `files_dir` is this machine's [`DIR_NAME`]. A path that exists here is never changed.
+/// Changes a path in another data directory to that of this directory's copy of the file, and returns whether it did.
+/// `files_dir` is this directory's [`DIR_NAME`].
 ///
-/// The configuration contains absolute paths, and a standalone server has another data directory than the hosts that
-/// join it.
+/// The configuration contains absolute paths. A standalone server's directory may have moved, and the hosts that join
+/// it have yet another one.
 pub fn use_local_path(path: &mut String, files_dir: &Path) -> bool {
     let original = Path::new(path.as_str());
-    let local = match (original.parent(), original.file_name()) {
-        (Some(dir), Some(name)) if dir.ends_with(DIR_NAME) => files_dir.join(name),
-        (_, Some(name)) if name == "acme.key" => files_dir.with_file_name(name),
-        (_, _) => return false,
-    };
-
-    let is_moved = original.is_absolute() && !original.exists() && local.exists();
-    if is_moved {
-        *path = local.to_string_lossy().into_owned();
-    }
-    is_moved
+    let dir = files_dir.parent().filter(|_| original.is_absolute());
+    let Some(local) = dir.and_then(|dir| earlier_paths::load(dir).own_copy(original)) else { return false };
+    *path = local.to_string_lossy().into_owned();
+    true
 }
 
 /// Applies [`use_local_path`] to every string in the text of an override file.

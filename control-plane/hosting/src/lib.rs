@@ -9,6 +9,7 @@ pub mod blueprints;
 pub mod bootstrap;
 pub mod builds;
 pub mod cold_start;
+pub mod earlier_paths;
 pub mod endpoint_file;
 pub mod error;
 pub mod files;

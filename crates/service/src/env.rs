@@ -4,7 +4,7 @@
 //! Code that needs the time takes a [`Clock`]; background work is started through [`Tasks`], which joins it at
 //! shutdown.
 
-use crate::limits::TIMER_GRANULARITY;
+use crate::{isolation::Isolation, limits::TIMER_GRANULARITY};
 use bulkhead_model::{
     Timestamp,
     clock::{ClockJump, ClockReport, limit_stored_time},
@@ -34,22 +34,25 @@ pub struct Env {
     pub clock: Clock,
     pub rng: Rng,
     pub tasks: Tasks,
+    pub isolation: Arc<Isolation>,
 }
 
 impl Env {
     /// The machine's clock and randomness.
     pub fn system() -> Self {
-        Self { clock: Clock::system(), rng: Rng::from_os(), tasks: Tasks::default() }
+        Self { clock: Clock::system(), rng: Rng::from_os(), tasks: Tasks::default(), isolation: Arc::default() }
     }
 
     /// Returns an environment for tests: wall time does not advance until it is set, and randomness comes from `seed`.
     pub fn for_tests(seed: u64) -> Self {
-        Self { clock: Clock::manual(Timestamp(1_750_000_000_000)), rng: Rng::from_seed(seed), tasks: Tasks::default() }
+        let clock = Clock::manual(Timestamp(1_750_000_000_000));
+        Self { clock, rng: Rng::from_seed(seed), tasks: Tasks::default(), isolation: Arc::default() }
     }
 
     /// Returns an environment for simulations. It uses no other threads, and blocking work takes simulated time.
     pub fn simulated(clock: Clock, rng: Rng, delay: SimulatedDiskDelay) -> Self {
-        Self { clock, rng, tasks: Tasks { blocking_mode: BlockingMode::Simulated(delay), ..Tasks::default() } }
+        let tasks = Tasks { blocking_mode: BlockingMode::Simulated(delay), ..Tasks::default() };
+        Self { clock, rng, tasks, isolation: Arc::default() }
     }
 }
 

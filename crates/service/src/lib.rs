@@ -20,6 +20,7 @@ pub mod health;
 pub mod http;
 #[cfg(debug_assertions)]
 pub mod injected_bug;
+pub mod isolation;
 pub mod jobs;
 pub mod limits;
 pub mod open_files;

@@ -120,7 +120,15 @@ impl tower::Service<Uri> for Connector {
     }
 
     fn call(&mut self, uri: Uri) -> Self::Future {
+        let authority = uri.authority().map_or("", http::uri::Authority::as_str);
         match self {
+            Self::Network { tls: ClientTls::Mutual(mutual), .. }
+                if uri.scheme_str() == Some("https") && !mutual.may_connect_to(authority) =>
+            {
+                let reason = format!("{authority} is no longer an address of this server");
+                let error: BoxError = io::Error::new(io::ErrorKind::ConnectionRefused, reason).into();
+                Box::pin(std::future::ready(Err(error)))
+            }
             Self::Network { tcp, tls } => {
                 let connecting = HttpsConnector::from((tcp.clone(), tls.config())).call(uri);
                 let revoked_keys = match tls {

@@ -24,7 +24,7 @@ use std::{
     fmt,
     net::SocketAddr,
     sync::{
-        Arc,
+        Arc, OnceLock,
         atomic::{AtomicU64, Ordering},
     },
     time::Duration,
@@ -45,6 +45,7 @@ struct Shared {
     /// The files as they were last read, whether or not they were usable.
     last_read_files: Mutex<PemFiles>,
     revoked_keys: RevokedKeys,
+    only_peers: OnceLock<Vec<SocketAddr>>,
 }
 
 /// Everything that is built from one version of the files. Each generation has its own session caches, because a
@@ -137,6 +138,7 @@ impl MutualTls {
             current_number: AtomicU64::new(0),
             last_read_files: Mutex::new(files),
             revoked_keys: RevokedKeys::open(config.revoked_keys_file())?,
+            only_peers: OnceLock::new(),
         });
 
         Ok(Self(shared))
@@ -145,6 +147,16 @@ impl MutualTls {
     /// Includes the files in [`reload::reload_all`].
     pub fn watch(&self) {
         reload::watch(Arc::<Shared>::downgrade(&self.0));
+    }
+
+    /// Lets clients connect only to these addresses. Only the first call has an effect.
+    pub(super) fn restrict_to(&self, peers: &[SocketAddr]) {
+        self.0.only_peers.get_or_init(|| peers.to_vec());
+    }
+
+    /// `authority` is the host and port of a URL.
+    pub(crate) fn may_connect_to(&self, authority: &str) -> bool {
+        self.0.only_peers.get().is_none_or(|peers| authority.parse().is_ok_and(|address| peers.contains(&address)))
     }
 
     pub fn revoked_keys(&self) -> &RevokedKeys {

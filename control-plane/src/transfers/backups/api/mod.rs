@@ -87,7 +87,7 @@ async fn overview(State(cx): State<Context>) -> ApiResult<BackupOverview> {
     let problems = rules::target_problems(&checks);
     let warnings =
         problems.iter().map(|problem| format!("{}. To fix this: {}", problem.description, problem.remedy)).collect();
-    let target = config.target;
+    let target = config.target.map(|target| with_own_files(&cx, target));
     let scopes = config.scopes;
     let last_successful_drill = config.last_successful_drill;
     let accounts_without_drill_room = plan::drill_room::accounts_without_room(&cx, &view)?;
@@ -101,6 +101,14 @@ async fn overview(State(cx): State<Context>) -> ApiResult<BackupOverview> {
         warnings,
         accounts_without_drill_room,
     }))
+}
+
+/// Gives the target's files the paths at which they are opened, which differ once a server's directory has moved.
+fn with_own_files(cx: &Context, mut target: BackupTarget) -> BackupTarget {
+    for file in target.credentials_file.iter_mut().chain(&mut target.ca_file).chain([&mut target.key_file]) {
+        *file = cx.env.isolation.dir.resolve(&*file).display().to_string();
+    }
+    target
 }
 
 async fn set_target(State(cx): State<Context>, JsonBody(target): JsonBody<BackupTarget>) -> ApiResult<BackupOverview> {

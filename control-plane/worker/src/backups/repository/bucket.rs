@@ -90,15 +90,15 @@ impl BucketStore {
             .as_ref()
             .ok_or_else(|| rejection("an S3 backup target requires --credentials-file".into()))?;
 
-        let client = ExternalClient::for_url(&origin, target.ca_file.as_deref().map(Path::new))
+        let ca_file = target.ca_file.as_ref().map(|file| env.isolation.dir.resolve(file).display().to_string());
+        let client = ExternalClient::for_url(&origin, ca_file.as_deref().map(Path::new))
             .map_err(|error| rejection(error.to_string()))?;
         let mut bucket = Self {
             provider,
             origin,
             bucket_path,
             prefix,
-            credentials: Credentials::open(credentials_file, &target.signing_region, target.ca_file.as_deref(), env)
-                .await?,
+            credentials: Credentials::open(credentials_file, &target.signing_region, ca_file.as_deref(), env).await?,
             client,
             lock_mode: None,
             env: env.clone(),

@@ -42,7 +42,8 @@ pub async fn read_secret_file(file: &str, env: &Env) -> Result<String, BackupErr
     if !Path::new(file).is_absolute() {
         return Err(BackupError::Refused(format!("{file} must be an absolute path")));
     }
-    let text = run_file_operation(env, file.into(), |path| io::read_to_string(File::open(path)?.take(1 << 16))).await?;
+    let path = env.isolation.dir.resolve(file);
+    let text = run_file_operation(env, path, |path| io::read_to_string(File::open(path)?.take(1 << 16))).await?;
     Ok(text.trim_start_matches('\u{feff}').to_owned())
 }
 
@@ -66,7 +67,10 @@ impl TargetStore {
             ));
         }
 
-        Ok(Self::Directory(target_url.into(), env.clone()))
+        Ok(Self::Directory(
+            env.isolation.dir.resolve_folder(Path::new(target_url), super::TARGET_INFO_FILE),
+            env.clone(),
+        ))
     }
 
     /// Creates a file, and fails if it exists. A bucket with object lock retains it until `retain_until`.
