@@ -45,12 +45,19 @@ pub enum Command {
     Target(TargetOptions),
     /// Make this fleet the owner of the backup target.
     ///
-    /// The fleet that owned the target stops writing to it. Requires an admin token.
+    /// The fleet that owned the target stops writing to it. On an older copy of a server, this declares that the copy
+    /// is now the real one. Requires an admin token.
     #[command(after_help = "Example: bulkhead backup take-over --yes")]
     TakeOver {
         #[command(flatten)]
         yes: TypedConfirmation,
     },
+    /// Declare this a test, which never writes to the backup target.
+    ///
+    /// Restores still work. Replication, webhooks and scheduled deletions are paused. To undo this, run `bulkhead
+    /// backup take-over`. Requires an admin token.
+    #[command(after_help = "Example: bulkhead backup detach")]
+    Detach,
     /// Back up accounts now and schedule regular backups.
     ///
     /// The first backup of an account is a full backup. Later backups are incremental until the next full backup is
@@ -249,6 +256,11 @@ impl Command {
                 let overview = api.call(backups::TAKE_OVER_TARGET).await?;
                 let message = "This fleet now owns the target. Start backups with `bulkhead backup start --all`.\n";
                 Ok(Output::new(newer_backup_warnings + message, &overview))
+            }
+            Self::Detach => {
+                let message = "Detached from the backup target. Nothing is backed up until you run `bulkhead backup \
+                               take-over`.\n";
+                Ok(Output::new(message.to_owned(), &api.call(backups::DETACH).await?))
             }
             Self::Start { scope, wait } => start(api, &scope.resolve(api).await?, wait).await,
             Self::Stop { scope } => {

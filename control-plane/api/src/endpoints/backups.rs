@@ -11,6 +11,9 @@ pub const SET_TARGET: Endpoint<BackupTarget, BackupOverview> =
     Endpoint::put("/v1/backups/target", "Set the backup target and schedule.").require_admin();
 pub const TAKE_OVER_TARGET: Endpoint<(), BackupOverview> =
     Endpoint::post("/v1/backups/take-over", "Make this fleet the owner of the backup target.").require_admin();
+pub const DETACH: Endpoint<(), BackupOverview> =
+    Endpoint::post("/v1/backups/detach", "Declare this a test, which never writes to the backup target.")
+        .require_admin();
 pub const START: Endpoint<BackupScope, BackupOverview> =
     Endpoint::post("/v1/backups/start", "Back up accounts now and enable their scheduled backups.");
 pub const STOP: Endpoint<BackupScope, BackupOverview> =
