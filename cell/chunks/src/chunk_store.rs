@@ -304,6 +304,11 @@ impl ChunkStoreInner {
     ) -> Result<VerifiedBlocks, ReplicaReadError> {
         if member.node == self.node {
             if let Some(location) = self.damaged_only_copy(id, class) {
+                // Read the whole record again only if necessary, because a bad sector can take seconds to fail.
+                if let Ok(blocks) = Box::pin(self.local_store.read_with_class(class, id, range.clone(), deadline)).await
+                {
+                    return Ok(blocks);
+                }
                 Box::pin(self.local_store.first_disk().restore_if_intact(id, location, deadline)).await;
             }
             return self.local_store.read_with_class(class, id, range, deadline).await;

@@ -126,7 +126,7 @@ impl DiskStore {
                 .disk
                 .attach(create_if_missing)
                 .map_err(|source| OpenError::Io { operation: "opening", source })?;
-            let result = recover(&*components.disk, config.node, &components.chunk_index, &components.spare_extents);
+            let result = recover(&*components.disk, config, &components.chunk_index, &components.spare_extents);
             if is_monitored && let Err(error) = components.disk.free_bytes() {
                 tracing::warn!(%error, "the free space of a disk is unknown");
             }
@@ -278,6 +278,19 @@ impl DiskStore {
 
         metrics::histogram!("bulkhead_chunk_read_seconds").record(self.clock.now().duration_since(started_at));
         outcome
+    }
+
+    /// Like [`Self::read`], for a chunk that counts as missing on this disk because its record is damaged.
+    pub(super) async fn read_intact_blocks(
+        &self,
+        class: IoClass,
+        id: ChunkId,
+        range: Range<u32>,
+        deadline: Instant,
+    ) -> Result<VerifiedBlocks, ReplicaReadError> {
+        let permit = self.components.health.while_readable(self.pacer.acquire(class, range.len() as u64));
+        let _permit = timeout_at(deadline, permit).await.map_err(|_| ReplicaReadError::DeadlineExceeded)??;
+        self.run_read(deadline, move |components| reader::read_intact_blocks(&components.chunk_index, id, &range)).await
     }
 
     /// Serves a short range from the page cache on the calling thread, which costs less than waking another thread.

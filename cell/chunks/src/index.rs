@@ -6,7 +6,7 @@
 //! - One lock guards it, and is held only for a lookup or a bounded batch. A lookup returns the extent together with
 //!   the location, so that a reader can finish even if the extent is removed in the meantime.
 //! - A damaged record is remembered until another record replaces it or the chunk is freed. Its extent is kept until
-//!   then, since a later read may succeed.
+//!   then, since its other blocks are still served and a later read may succeed.
 
 use crate::{
     ChunkId,
@@ -82,7 +82,8 @@ pub enum ExtentState {
     Open,
     /// The extent has a footer, which lists its records, and never changes again.
     Sealed,
-    /// A write, a sync or the sealing failed. The extent has no footer, and nothing more is written to it.
+    /// A write, a sync or the sealing failed, or a scan found a partly intact record. The extent has no footer, and
+    /// nothing more is written to it.
     Failed,
     /// The extent could not be renamed, or could not be read completely and so may hold unknown chunks. It stays
     /// unchanged until the disk is next opened.
@@ -154,6 +155,8 @@ struct Tables {
     chunks: BTreeMap<PackedChunkId, RecordLocation>,
     /// The damaged record of each chunk that has no intact one.
     damaged_locations: BTreeMap<PackedChunkId, RecordLocation>,
+    /// The records that may have intact blocks, of chunks that have no intact record.
+    partly_intact_locations: BTreeMap<PackedChunkId, RecordLocation>,
     extents: BTreeMap<ExtentId, ExtentEntry>,
     /// The live bytes of the extents that [`ChunkIndex::close_extents`] has removed from `extents`.
     closed_extents_live_bytes: u64,
@@ -176,6 +179,7 @@ impl Tables {
 
     /// Removes the damaged record of the chunk from the index, if there is one.
     fn clear_damaged(&mut self, key: PackedChunkId) {
+        self.partly_intact_locations.remove(&key);
         if let Some(damaged_location) = self.damaged_locations.remove(&key) {
             self.update_usage(damaged_location.extent_id, |usage| {
                 usage.damaged_records = usage.damaged_records.saturating_sub(1)
@@ -209,7 +213,9 @@ impl ChunkIndex {
 
     /// Removes an extent that has been moved to the trash.
     pub fn remove_extent(&self, id: ExtentId) {
-        self.tables.write().extents.remove(&id);
+        let mut tables = self.tables.write();
+        tables.extents.remove(&id);
+        tables.partly_intact_locations.retain(|_, location| location.extent_id != id);
     }
 
     /// Adds an extent that has been restored from the trash.
@@ -280,6 +286,23 @@ impl ChunkIndex {
             tables.damaged_locations.insert(key, damaged_location);
             tables.update_usage(damaged_location.extent_id, |usage| usage.damaged_records += 1);
         }
+    }
+
+    /// Keeps serving the intact blocks of a damaged record until the chunk is replaced or freed. Does nothing for a
+    /// shard, which can be wrong as a whole although each of its blocks matches its CRC.
+    pub fn mark_partly_intact(&self, id: ChunkId, location: RecordLocation) {
+        let key = PackedChunkId::from(id);
+        let mut tables = self.tables.write();
+        if id.as_shard().is_none() && !tables.chunks.contains_key(&key) {
+            tables.partly_intact_locations.insert(key, location);
+        }
+    }
+
+    /// The location of the chunk's [partly intact](Self::mark_partly_intact) record, and the extent to read it from.
+    pub fn get_partly_intact(&self, id: ChunkId) -> Option<(RecordLocation, Arc<Extent>)> {
+        let tables = self.tables.read();
+        let location = *tables.partly_intact_locations.get(&id.into())?;
+        tables.extents.get(&location.extent_id).map(|entry| (location, Arc::clone(&entry.extent)))
     }
 
     /// Returns the location of the chunk's damaged record, if the chunk has no intact one.

@@ -2,8 +2,8 @@
 //! verifies the CRC of each before it is returned.
 //!
 //! A copy that fails verification or cannot be read is dropped from the disk's chunk index. The chunk then counts as
-//! missing on this disk until it is written again. A read that fails for lack of memory leaves the copy in the chunk
-//! index.
+//! missing on this disk until it is written again, but its intact blocks are still served. A read that fails for lack
+//! of memory leaves the copy in the chunk index.
 
 use crate::{
     ChunkId, ReplicaReadError,
@@ -36,6 +36,28 @@ pub(crate) fn read(
         .map_err(|error| handle_unreadable_record(disk_components, id, location, error))?;
     metrics::counter!("bulkhead_chunk_bytes_read_total").increment(blocks.payload.data().len() as u64);
     Ok(blocks)
+}
+
+/// Like [`read`], for a chunk whose record is known to be damaged.
+///
+/// # Errors
+/// Returns [`ReplicaReadError::Missing`] unless all blocks that cover `range` are intact.
+pub(crate) fn read_intact_blocks(
+    chunk_index: &ChunkIndex,
+    id: ChunkId,
+    range: &Range<u32>,
+) -> Result<VerifiedBlocks, ReplicaReadError> {
+    // Do not attempt to read all blocks, so that repair does not read bad sectors over and over.
+    let may_be_intact = |location: &RecordLocation| {
+        !range.is_empty() && range.end <= location.len && covering_blocks(range) != covering_blocks(&(0..location.len))
+    };
+    let record = chunk_index.get_partly_intact(id).filter(|(location, _)| may_be_intact(location));
+    let (location, extent) = record.ok_or(ReplicaReadError::Missing)?;
+
+    match read_record(&extent, id, &location, range) {
+        Err(ReplicaReadError::Damaged(_)) => Err(ReplicaReadError::Missing),
+        result => result,
+    }
 }
 
 /// Like [`read`], but only from the page cache. Returns `None` after any failure. The caller should then call [`read`],
@@ -125,6 +147,7 @@ fn handle_unreadable_record(
     metrics::counter!("bulkhead_chunk_damaged_total").increment(1);
     tracing::error!(chunk = %id, extent = %location.extent_id, offset = location.offset(), why = %reason, "a chunk's local copy is damaged");
     disk_components.chunk_index.mark_damaged(id, location);
+    disk_components.chunk_index.mark_partly_intact(id, location);
     ReplicaReadError::Damaged(reason)
 }
 

@@ -6,7 +6,7 @@
 //! the cache may hold records that never reached the disk.
 
 use crate::{
-    OpenError,
+    LocalStoreConfig, OpenError,
     disk::{Disk, is_out_of_file_descriptors},
     extent::{Extent, ExtentId, FileKind},
     extent_contents,
@@ -16,7 +16,6 @@ use crate::{
     scan::ScanResult,
     spares::SpareExtents,
 };
-use bulkhead_model::NodeId;
 use std::sync::Arc;
 
 /// The results of opening a disk's extents at startup, for the log and the metrics.
@@ -43,7 +42,7 @@ pub struct DiskOpenReport {
 /// is not an error.
 pub(super) fn recover(
     disk: &dyn Disk,
-    node: NodeId,
+    config: LocalStoreConfig,
     chunk_index: &ChunkIndex,
     spares: &SpareExtents,
 ) -> Result<DiskOpenReport, OpenError> {
@@ -54,12 +53,12 @@ pub(super) fn recover(
         match FileKind::parse(name) {
             FileKind::Extent(id) => {
                 report.next_extent_id = report.next_extent_id.max(id.0.saturating_add(1));
-                recover_extent(disk, node, id, chunk_index, &mut report)?;
+                recover_extent(disk, config, id, chunk_index, &mut report)?;
             }
             FileKind::Trash(id) => {
                 report.next_extent_id = report.next_extent_id.max(id.0.saturating_add(1));
                 if restore_from_trash(disk, id, &file_names, &mut report) {
-                    recover_extent(disk, node, id, chunk_index, &mut report)?;
+                    recover_extent(disk, config, id, chunk_index, &mut report)?;
                 }
             }
             FileKind::Temporary(id) => {
@@ -99,7 +98,7 @@ fn restore_from_trash(disk: &dyn Disk, id: ExtentId, file_names: &[String], repo
 
 fn recover_extent(
     disk: &dyn Disk,
-    node: NodeId,
+    config: LocalStoreConfig,
     id: ExtentId,
     chunk_index: &ChunkIndex,
     report: &mut DiskOpenReport,
@@ -118,8 +117,8 @@ fn recover_extent(
 
     let header = extent_contents::read(&*file, 0, PAGE_BYTES.min(len)).map(|page| ExtentHeader::decode(&page));
     let header = match header {
-        Ok(Ok(header)) if header.node != node => {
-            return Err(OpenError::BelongsToOtherNode { expected: node.0, found: header.node.0 });
+        Ok(Ok(header)) if header.node != config.node => {
+            return Err(OpenError::BelongsToOtherNode { expected: config.node.0, found: header.node.0 });
         }
         Ok(Err(FormatError::UnsupportedVersion(version))) => {
             return Err(OpenError::UnsupportedVersion { name: id.to_string(), found: version, newest: FORMAT_VERSION });
@@ -138,7 +137,7 @@ fn recover_extent(
             report,
         );
     } else if let Some(header) = header {
-        recover_unsealed(disk, Extent { id, nonce: header.nonce, file }, chunk_index, report);
+        recover_unsealed(disk, config, Extent { id, nonce: header.nonce, file }, chunk_index, report);
     } else {
         record_damaged_extent(id, &"neither header nor footer is readable", report);
     }
@@ -146,7 +145,13 @@ fn recover_extent(
     Ok(())
 }
 
-fn recover_unsealed(disk: &dyn Disk, extent: Extent, chunk_index: &ChunkIndex, report: &mut DiskOpenReport) {
+fn recover_unsealed(
+    disk: &dyn Disk,
+    config: LocalStoreConfig,
+    extent: Extent,
+    chunk_index: &ChunkIndex,
+    report: &mut DiskOpenReport,
+) {
     report.scanned_extents += 1;
     // Recovery can continue after an error here, because the scan bypasses the page cache and so finds only records
     // that reached the disk.
@@ -166,11 +171,26 @@ fn recover_unsealed(disk: &dyn Disk, extent: Extent, chunk_index: &ChunkIndex, r
         return remove_empty_extent(disk, &extent.id.to_string(), report);
     }
 
-    let state = seal(&extent, &scan_result);
-    report.is_disk_suspect |= state != ExtentState::Sealed;
+    // A standalone node has no other copy of a damaged record, so it serves the record's intact blocks. The record may
+    // also be an unacknowledged write that a power loss has torn, so it is not reported as damage, and no footer may
+    // list it as stored. The extent stays unsealed until compaction finds out whether the chunk is needed.
+    let is_standalone = config.shared_disk_reserve_bytes.is_some();
+    let partly_intact = if is_standalone { &scan_result.partly_intact_entries[..] } else { &[] };
+    let state = if partly_intact.is_empty() || scan_result.unreadable_count > 0 {
+        let state = seal(&extent, &scan_result);
+        report.is_disk_suspect |= state != ExtentState::Sealed;
+        state
+    } else {
+        ExtentState::Failed
+    };
+    for entry in partly_intact {
+        chunk_index.mark_partly_intact(entry.header.id, RecordLocation::new(extent.id, entry));
+    }
+
     let used_bytes = if state == ExtentState::Sealed { scan_result.data_end } else { scan_result.file_len }
         .saturating_sub(PAGE_BYTES);
-    let footerless_records = (state != ExtentState::Sealed).then(|| scan_result.entries[..].into());
+    let footerless_records =
+        (state != ExtentState::Sealed).then(|| [&scan_result.entries[..], partly_intact].concat().into());
 
     add_extent_to_index(
         chunk_index,

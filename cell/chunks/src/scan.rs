@@ -12,7 +12,7 @@ use crate::{
         FooterEntry, PAGE_BYTES, RECORD_HEADER_BYTES, RecordHeader, decode_crc_table, header_and_crc_table_bytes,
         record_bytes,
     },
-    payload::check_crcs,
+    payload::{BLOCK_BYTES, check_crcs},
 };
 use std::io;
 
@@ -26,6 +26,8 @@ pub struct ScanResult {
     pub entries: Vec<FooterEntry>,
     /// The number of records whose payload does not match its CRCs.
     pub damaged_records: usize,
+    /// The damaged or unreadable records that have several blocks, some of which may be intact.
+    pub partly_intact_entries: Vec<FooterEntry>,
     /// The number of pages and records that the disk failed to read. They may be intact, so writing a footer that omits
     /// them would lose them permanently.
     pub unreadable_count: usize,
@@ -74,9 +76,12 @@ pub fn scan(file: &dyn DiskFile, nonce: u64) -> io::Result<ScanResult> {
 impl ScanResult {
     fn add_record(&mut self, entry: FooterEntry, record: io::Result<&[u8]>) {
         match record {
-            Ok(record) if is_intact(record, &entry.header) => self.entries.push(entry),
+            Ok(record) if is_intact(record, &entry.header) => return self.entries.push(entry),
             Ok(_) => self.damaged_records += 1,
             Err(_) => self.unreadable_count += 1,
+        }
+        if entry.header.len as usize > BLOCK_BYTES {
+            self.partly_intact_entries.push(entry);
         }
     }
 }

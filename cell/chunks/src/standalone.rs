@@ -69,7 +69,7 @@ impl ChunkStore {
 }
 
 impl ChunkStoreInner {
-    /// Returns the record that a standalone node must check again before a read, because an earlier read failed and no
+    /// Returns the record that a standalone node must check again if a read fails, because an earlier read failed and no
     /// other copy can replace it. Once the chunk counts as lost, only tenants' reads cause a check, so that repair does
     /// not read bad sectors over and over.
     pub(crate) fn damaged_only_copy(&self, id: ChunkId, class: IoClass) -> Option<RecordLocation> {

@@ -177,7 +177,7 @@ impl LocalStore {
     }
 
     /// Returns the 64 KiB blocks that cover bytes `range` of a chunk, after verifying their CRCs. A failed disk is read
-    /// if no other disk has the chunk.
+    /// if no other disk has the chunk. Of a damaged copy, the intact blocks are returned.
     ///
     /// # Errors
     /// Returns [`ReplicaReadError::Unavailable`] if the chunk may be on a disk that cannot be read now. After
@@ -225,7 +225,16 @@ impl LocalStore {
             }
         }
 
-        Err(failure)
+        let is_partly_intact = |disk: &&Arc<DiskStore>| {
+            disk.is_in_service() && disk.components.chunk_index.get_partly_intact(id).is_some()
+        };
+        let disk = self.disk_set.disks.load().iter().find(is_partly_intact).cloned();
+        match disk {
+            Some(disk) if failure == ReplicaReadError::Missing => {
+                Box::pin(disk.read_intact_blocks(class, id, range, deadline)).await
+            }
+            Some(_) | None => Err(failure),
+        }
     }
 
     /// Runs [`DiskStore::verify`] on a disk in service that has the chunk.

@@ -39,6 +39,22 @@ async fn no_flipped_bit_of_a_record_reaches_a_reader() {
 }
 
 #[tokio::test]
+async fn intact_blocks_of_a_damaged_copy_are_served_until_it_is_freed() {
+    let (disk, store) = new_store_with_chunks(0, [1], 70_000).await;
+    flip_bit(&disk, PAGE_BYTES + 1_000, 0);
+    read_chunk(&store, 1, 70_000).await.expect_err("damaged");
+    let last_block = 65_536..70_000;
+
+    let blocks = store.read(chunk_id(1), last_block.clone(), deadline()).await.expect("intact");
+    assert_eq!(blocks.slice_range(&last_block), Some(chunk_data(1, 70_000).slice(65_536..)));
+    assert_eq!(store.read(chunk_id(1), 0..1, deadline()).await, Err(ReplicaReadError::Missing));
+    assert!(!store.has_chunk(chunk_id(1)), "the copy still needs repair");
+
+    store.free_chunks(&[chunk_id(1)]);
+    assert_eq!(store.read(chunk_id(1), last_block, deadline()).await, Err(ReplicaReadError::Missing));
+}
+
+#[tokio::test]
 async fn damaged_copy_is_replaced_by_a_new_put() {
     let (disk, store) = new_store_with_chunks(0, [1], 5_000).await;
     flip_bit(&disk, PAGE_BYTES + 1_000, 0);

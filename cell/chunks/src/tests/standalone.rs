@@ -6,8 +6,9 @@ use super::{
     config, deadline, new_disk,
 };
 use crate::{
-    ChunkStore, LocalStoreConfig, PutError, Topology,
+    ChunkStore, CompactionBudget, LocalStoreConfig, PutError, Topology,
     disk::{Disk as _, DiskFault, FaultyDisk},
+    extent::ExtentId,
     peer_transport::LoopbackTransport,
 };
 use bulkhead_cell_limits::standalone::RESERVE_BYTES_MIN;
@@ -83,6 +84,49 @@ async fn only_copy_is_served_again_after_a_temporary_read_error() {
 
     assert_eq!(store.get(chunk_id(1), 0..CHUNK_BYTES, deadline()).await, Ok(chunk_data(1, CHUNK_BYTES)));
     assert!(!store.local_store().is_damaged(chunk_id(1)));
+}
+
+/// Asserts that only the second of the four blocks of chunk 1 is unreadable.
+async fn assert_only_second_block_is_lost(store: &ChunkStore, context: &str) {
+    const BLOCK: u32 = 64 << 10;
+    for range in [0..CHUNK_BYTES, BLOCK..BLOCK + 1] {
+        store.get(chunk_id(1), range, deadline()).await.expect_err(context);
+    }
+    for range in [0..BLOCK, 2 * BLOCK..CHUNK_BYTES] {
+        let expected = chunk_data(1, CHUNK_BYTES).slice(range.start as usize..range.end as usize);
+        assert!(store.get(chunk_id(1), range.clone(), deadline()).await == Ok(expected), "{range:?} {context}");
+    }
+}
+
+#[tokio::test]
+async fn intact_blocks_of_the_only_copy_survive_scrubs_compaction_and_restarts() {
+    for is_sealed in [true, false] {
+        let mut disk = new_disk(0);
+        let mut store = open_standalone_store(&disk).await;
+        for number in 1..4 {
+            put(&store, number).await.expect("stored");
+        }
+        if is_sealed {
+            store.shutdown().await;
+        }
+        disk.flip_bit(&ExtentId(0).to_string(), 8 * 100_000);
+
+        for _ in 0..2 {
+            disk = disk.simulate_process_kill();
+            store = open_standalone_store(&disk).await;
+            let local_store = store.local_store();
+            local_store.verify(chunk_id(1), deadline()).await.expect("scrubbed");
+            assert_only_second_block_is_lost(&store, "after a restart and a scrub").await;
+
+            free_chunks(local_store, 2..4);
+            local_store.compact_once(CompactionBudget { bytes_max: GIB, bytes_per_second_max: GIB }).await;
+            local_store.empty_trash(&FakeReferenceChecker::new([1])).await;
+            assert_only_second_block_is_lost(&store, "after compaction").await;
+        }
+
+        put(&store, 1).await.expect("repaired");
+        assert!(store.get(chunk_id(1), 0..CHUNK_BYTES, deadline()).await == Ok(chunk_data(1, CHUNK_BYTES)));
+    }
 }
 
 #[tokio::test]
