@@ -4,32 +4,37 @@
 mod tests;
 
 use crate::{
-    CliError, GlobalOptions, Output,
+    CliError, Connection, GlobalOptions, Output,
     endpoints::{
         backups,
-        rotation::{self, SavedRecoveryFile},
+        rotation::{self, SavedBackupKey, SavedRecoveryFile},
     },
     host::agent_service::run_as_agent_user,
 };
 use bulkhead_api::BackupTarget;
 use bulkhead_hosting::{
+    earlier_paths,
     files::{create_private_dir, to_toml, write_atomically},
+    host_config::key_list_digest,
     host_dir::{self, HostDir},
     protocol::{FleetSecret, HostRoles, Secret},
 };
-use bulkhead_service::secret_file::SecretFile;
+use bulkhead_service::{isolation::MovedDir, secret_file::SecretFile};
 use clap::Subcommand;
 use rustix::fs::Access;
 use serde::{Deserialize, Serialize};
 use std::{
     collections::BTreeMap,
     fs,
+    io::{self, Write as _},
     path::{Path, PathBuf},
 };
 
 const FORMAT_VERSION: u32 = 1;
 const HEADER: &str = "# The keys of a Bulkhead fleet and of its backups. Keep it secret, and outside the fleet.\n\
-    # To use it, run: bulkhead recovery-file unpack FILE DIRECTORY\n\n";
+    # To restore the backups, add `--restore FILE` to `bulkhead server` or `bulkhead init`.\n\n";
+/// The file name that stands for standard output.
+const STANDARD_OUTPUT: &str = "-";
 
 #[derive(Debug, Subcommand)]
 pub enum Command {
@@ -39,7 +44,7 @@ pub enum Command {
     /// existing file is updated only if it belongs to this fleet, and it keeps its earlier backup keys.
     #[command(after_help = "Example: bulkhead recovery-file save bulkhead-recovery.toml")]
     Save {
-        /// File to write.
+        /// File to write, outside the data directory, or `-` for standard output.
         file: PathBuf,
     },
     /// Extract the keys, and show how to connect a new fleet to the backups.
@@ -79,6 +84,10 @@ struct SavedTarget {
 impl Command {
     pub async fn run(self, options: &GlobalOptions) -> Result<Output, CliError> {
         match self {
+            Self::Save { file } if file == Path::new(STANDARD_OUTPUT) => {
+                eprintln!("{}", save(options, &file).await?);
+                Ok(Output::already_printed())
+            }
             Self::Save { file } => Ok(Output::message(save(options, &file).await?)),
             Self::Unpack { file, directory } => {
                 let recovery_file = RecoveryFile::read_if_exists(&file)?
@@ -115,22 +124,56 @@ async fn save_and_confirm(options: &GlobalOptions, file: &Path, confirms: bool) 
 
     let mut recovery_file = RecoveryFile::from_host(&host_dir)?;
     let target = api.call(backups::OVERVIEW).await?.target;
-    recovery_file.backups.extend(target.map(SavedTarget::from_target).transpose()?);
+    let dir = earlier_paths::load(&host_dir.dir);
+    recovery_file.backups.extend(target.map(|target| SavedTarget::from_target(target, &dir)).transpose()?);
+    let backup_key = recovery_file.backups.first().map(|saved| saved.key.clone());
 
     let backup_note = match recovery_file.backups.is_empty() {
         true => "\nThe fleet has no backup target. After you set one, run `bulkhead recovery-file save` again.",
         false => "",
     };
-    recovery_file.write(&host_dir, file)?;
-    if confirms && secrets.is_recovery_file_outdated && secrets.rotation.is_none() {
-        api.call_with_body(rotation::CONFIRM_RECOVERY_FILE, &SavedRecoveryFile { revision: secrets.revision }).await?;
+    let is_printed = file == Path::new(STANDARD_OUTPUT);
+    if is_printed {
+        recovery_file.print()?;
+    } else {
+        recovery_file.write(&host_dir, file)?;
     }
 
+    if !is_printed && host_dir.contains(file) {
+        return Ok(format!(
+            "Wrote {}, but it does not count as saved, because it would be lost with the data directory.\nRun \
+             `bulkhead recovery-file save FILE` with a file elsewhere.{backup_note}",
+            file.display()
+        ));
+    }
+
+    if confirms && secrets.rotation.is_none() {
+        if let Some(key) = backup_key.filter(|_| secrets.is_backup_key_unsaved)
+            && !confirm_backup_key(&api, &key.0).await?
+        {
+            return Err(CliError::Failed(
+                "the recovery file lacks the current backup key, which has not reached this machine yet; run the \
+                 command again"
+                    .into(),
+            ));
+        }
+        if secrets.is_recovery_file_outdated {
+            let request = SavedRecoveryFile { revision: secrets.revision };
+            api.call_with_body(rotation::CONFIRM_RECOVERY_FILE, &request).await?;
+        }
+    }
+
+    let destination = if is_printed { "the output".to_owned() } else { file.display().to_string() };
     Ok(format!(
-        "Saved the fleet's keys in {}. Copy this file to a safe place outside the fleet:\nif the hosts are lost, no \
-         object or backup can be decrypted without it.{backup_note}",
-        file.display()
+        "Saved the fleet's keys in {destination}. Copy this file to a safe place outside the fleet:\nif its machines \
+         are lost, no object or backup can be decrypted without it.{backup_note}"
     ))
+}
+
+/// Records that a backup key is kept elsewhere. Returns whether the key that is in use now counts as saved.
+pub async fn confirm_backup_key(api: &Connection, key: &str) -> Result<bool, CliError> {
+    let request = SavedBackupKey { digest: key_list_digest(key) };
+    Ok(!api.call_with_body(rotation::CONFIRM_BACKUP_KEY, &request).await?.is_backup_key_unsaved)
 }
 
 /// Checks that this host's recovery file can be saved as `file`, even if the fleet does not exist yet.
@@ -203,6 +246,13 @@ impl RecoveryFile {
         Err(CliError::Failed(format!("{} is not a recovery file that this build can read: {reason}", file.display())))
     }
 
+    fn print(&self) -> Result<(), CliError> {
+        let mut output = io::stdout().lock();
+        write!(output, "{HEADER}{}", to_toml(self))
+            .and_then(|()| output.flush())
+            .map_err(|error| CliError::Failed(format!("cannot write the recovery file to standard output: {error}")))
+    }
+
     fn write(mut self, host_dir: &HostDir, file: &Path) -> Result<(), CliError> {
         for earlier in read_own_file(host_dir, file)?.into_iter().flat_map(|existing| existing.backups) {
             let is_same =
@@ -239,8 +289,8 @@ impl RecoveryFile {
 }
 
 impl SavedTarget {
-    fn from_target(target: BackupTarget) -> Result<Self, CliError> {
-        let read = |file: &String| read_required(Path::new(file));
+    fn from_target(target: BackupTarget, dir: &MovedDir) -> Result<Self, CliError> {
+        let read = |file: &String| read_required(&dir.resolve(file));
         Ok(Self {
             key: read(&target.key_file)?,
             credentials: target.credentials_file.as_ref().map(read).transpose()?,

@@ -157,8 +157,8 @@ fn format_list(secrets: &Secrets) -> String {
     let mut text = render_table(["NAME", "LAST ROTATED", "ROTATION", "PURPOSE"], rows, "");
     match &secrets.rotation {
         Some(rotation) => text += &format!("\nA rotation is running. {}.\n", describe_progress(rotation)),
-        None if secrets.is_recovery_file_outdated => {
-            text += "\nYour recovery file is outdated. Run `bulkhead recovery-file save FILE`.\n";
+        None if secrets.is_recovery_file_outdated || secrets.is_backup_key_unsaved => {
+            text += "\nNo recovery file has the current secrets. Run `bulkhead recovery-file save FILE`.\n";
         }
         None => {}
     }

@@ -30,6 +30,12 @@ pub fn earlier_key_digests(file: &HostFile) -> Option<Vec<String>> {
     Some((1..keys.accepted.len()).map(digest).collect())
 }
 
+/// Identifies the keys in a file, whatever their case and the white space between them.
+pub fn key_list_digest(text: &str) -> String {
+    let keys = SecretFile::parse(&text.trim_start_matches('\u{feff}').to_ascii_lowercase()).unwrap_or_default();
+    hex::encode(Sha256::digest(keys.all().collect::<Vec<_>>().join("\n")))
+}
+
 /// Changes a path in another data directory to that of this directory's copy of the file, and returns whether it did.
 /// `files_dir` is this directory's [`DIR_NAME`].
 ///

@@ -59,6 +59,12 @@ pub struct HostDir {
 }
 
 impl HostDir {
+    /// Returns whether a file lies in this directory, after following symbolic links.
+    pub fn contains(&self, file: &Path) -> bool {
+        let resolve = |path: &Path| std::fs::canonicalize(path).unwrap_or_else(|_| path.to_owned());
+        resolve(file).starts_with(resolve(&self.dir))
+    }
+
     /// # Errors
     /// Fails if the working directory no longer exists.
     pub fn new(dir: &Path) -> Result<Self, HostError> {

@@ -1,6 +1,6 @@
 //! `/v1/secrets`: lists and rotates the fleet's secrets. Also rekeys accounts.
 
-use super::{command::UpdateSecrets, plan};
+use super::{command::UpdateSecrets, plan, saved_key};
 use crate::{
     accounts::plan::restrictions::{import_from_cell, synchronize},
     context::Context,
@@ -15,7 +15,7 @@ use crate::{
     },
 };
 use axum::{Json, extract::State};
-use bulkhead_api::endpoints::rotation::{self as endpoints, RotateSecrets, SavedRecoveryFile, Secrets};
+use bulkhead_api::endpoints::rotation::{self as endpoints, RotateSecrets, SavedBackupKey, SavedRecoveryFile, Secrets};
 use bulkhead_model::{AccountId, api::cell::REKEY_ACCOUNT};
 use http::StatusCode;
 
@@ -24,6 +24,7 @@ pub fn routes(routes: Routes) -> Routes {
         .add(endpoints::LIST, list)
         .add(endpoints::ROTATE, rotate)
         .add(endpoints::CONFIRM_RECOVERY_FILE, confirm_recovery_file)
+        .add(endpoints::CONFIRM_BACKUP_KEY, confirm_backup_key)
         .add(endpoints::REKEY_ACCOUNT, rekey_account)
 }
 
@@ -61,6 +62,15 @@ async fn confirm_recovery_file(
         cx.directory.propose(UpdateSecrets { history, rotation: None }).await?;
     }
     Ok(StatusCode::NO_CONTENT)
+}
+
+async fn confirm_backup_key(
+    State(cx): State<Context>,
+    JsonBody(SavedBackupKey { digest }): JsonBody<SavedBackupKey>,
+) -> ApiResult<Secrets> {
+    cx.require_directory_verified().await?;
+    saved_key::confirm(&cx, digest).await?;
+    list(State(cx)).await
 }
 
 async fn rekey_account(State(cx): State<Context>, PathId(id): PathId<AccountId>) -> Result<StatusCode, HttpError> {

@@ -6,3 +6,4 @@ pub mod apply;
 pub mod command;
 pub mod controller;
 pub mod plan;
+pub mod saved_key;

@@ -1,6 +1,6 @@
 //! Describes the fleet's secrets, and prepares a rotation.
 
-use super::command::UpdateSecrets;
+use super::{command::UpdateSecrets, saved_key};
 use crate::{
     certificate_authority,
     context::Context,
@@ -47,6 +47,7 @@ pub fn describe(cx: &Context, view: &dyn StateReader) -> Result<Secrets, Provisi
         secrets,
         rotation: rotation_status(cx, view)?,
         is_recovery_file_outdated: history.is_recovery_file_outdated,
+        is_backup_key_unsaved: saved_key::unsaved_digest(cx, view)?.is_some(),
         revision: history.revision,
     })
 }

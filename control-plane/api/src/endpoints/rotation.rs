@@ -13,6 +13,11 @@ pub const CONFIRM_RECOVERY_FILE: Endpoint<SavedRecoveryFile, ()> =
     Endpoint::post("/v1/secrets/recovery-file", "Record that a recovery file with the current secrets was saved.")
         .require_admin()
         .with_status(204);
+pub const CONFIRM_BACKUP_KEY: Endpoint<SavedBackupKey, Secrets> = Endpoint::post(
+    "/v1/secrets/backup-key",
+    "Record that a backup key is kept outside the fleet. Has no effect unless that key is in use.",
+)
+.require_admin();
 pub const REKEY_ACCOUNT: Endpoint<(), (), 1> = Endpoint::post(
     "/v1/accounts/{account}/rekey",
     "End the account's temporary credentials and share links, and keep its keys from getting any of their present or \
@@ -25,6 +30,9 @@ pub struct Secrets {
     pub secrets: Vec<SecretInfo>,
     pub rotation: Option<RotationStatus>,
     pub is_recovery_file_outdated: bool,
+    /// Whether the backup key that is in use may exist only in the fleet's data directories.
+    #[serde(default)]
+    pub is_backup_key_unsaved: bool,
     /// Changes with each step of a rotation.
     pub revision: u64,
 }
@@ -60,6 +68,13 @@ pub struct RotateSecrets {
 pub struct SavedRecoveryFile {
     /// The value of [`Secrets::revision`] before the secrets were read.
     pub revision: u64,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct SavedBackupKey {
+    /// The SHA-256 of the keys in the key file, in lower case and separated by newlines.
+    pub digest: String,
 }
 
 /// The secrets that can be rotated. Add new variants only at the end.

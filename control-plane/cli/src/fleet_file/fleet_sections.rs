@@ -19,9 +19,6 @@ use bulkhead_model::api::declarations::{Merge, digest};
 use serde::Serialize;
 use serde_json::Value as Json;
 
-const RECOVERY_FILE_REMINDER: &str = "backups cannot be restored without their target, key and credentials. After \
-    this change, run `bulkhead recovery-file save FILE` and keep the result outside the fleet.";
-
 struct CurrentFleet {
     /// `None` if the fleet does not run on hosts, or if the file does not need them.
     hosts: Option<CurrentHosts>,
@@ -68,7 +65,6 @@ pub async fn plan(run: &Run<'_>, merge: &mut Merge) -> Result<Plan, CliError> {
         plan.differences.extend(differences);
     }
 
-    plan.warnings.extend(plan.outdates_recovery_file.then(|| RECOVERY_FILE_REMINDER.to_owned()));
     Ok(plan)
 }
 
@@ -127,12 +123,6 @@ async fn plan_hosts(
     };
 
     let all_hosts = run.api.call(endpoints::hosts::LIST).await?;
-    let files_of =
-        |target: &BackupTarget| (target.key_file.clone(), target.credentials_file.clone(), target.ca_file.clone());
-    let has_new_files = target.is_some() && target.as_ref().map(files_of) != current_target.map(files_of);
-    let has_moved = target.as_ref().zip(current_target).is_some_and(|(new, old)| new.location != old.location);
-    plan.outdates_recovery_file = has_new_files || has_moved;
-
     hosts::plan(file, merged_overrides, files, &all_hosts, plan).await?;
     if run.is_dry_run {
         plan.warnings.extend(host_wait::warnings(&all_hosts));

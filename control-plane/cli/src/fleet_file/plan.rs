@@ -37,8 +37,6 @@ pub struct Plan {
     /// In the order in which they are made. Those that wait come before those that create keys, so that new secrets
     /// are printed soon after they are created.
     pub changes: Vec<Change>,
-    /// Whether the changes affect the backup target that a recovery file holds.
-    pub outdates_recovery_file: bool,
     /// What stays different from the declaration, because the declaration has not changed there.
     pub differences: Vec<String>,
     /// Why parts of the declaration cannot be applied.
@@ -148,7 +146,6 @@ impl Plan {
 
     pub fn append(&mut self, other: Self) {
         self.changes.extend(other.changes);
-        self.outdates_recovery_file |= other.outdates_recovery_file;
         self.differences.extend(other.differences);
         self.errors.extend(other.errors);
         self.warnings.extend(other.warnings);

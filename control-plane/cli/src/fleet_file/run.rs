@@ -2,7 +2,7 @@
 
 use super::{
     accounts::{self, DeclaredAccount},
-    backups,
+    backup_target, backups,
     current_account::CurrentAccount,
     export, fleet_sections, format_changes,
     plan::{AccountKey, Action, Plan, Report},
@@ -103,6 +103,7 @@ impl<'a> Run<'a> {
         let is_writable = merge.is_writable();
         let may_take_long = fleet_plan.changes.iter().any(|change| !matches!(change.action, Action::Record));
         self.carry_out(fleet_plan, report, &mut save_keys).await?;
+        backup_target::check_key_is_saved(self, report).await.or_else(|error| self.handle_error(error, report))?;
         before_accounts.await?;
 
         // Meanwhile, somebody may have changed an account, and a new backup target may have its backups.

@@ -35,7 +35,9 @@ fn save_with_backup_key(host_dir: &HostDir, file: &Path, key: &str) -> Result<()
     );
 
     let mut recovery_file = RecoveryFile::from_host(host_dir)?;
-    recovery_file.backups.push(SavedTarget::from_target(toml::from_str(&target).expect("a target"))?);
+    recovery_file
+        .backups
+        .push(SavedTarget::from_target(toml::from_str(&target).expect("a target"), &MovedDir::default())?);
     recovery_file.write(host_dir, file)
 }
 

@@ -22,6 +22,7 @@ use crate::{
         self, DetectedProblem, FailoverCandidate,
         data_protection::{self, BackupCoverage},
     },
+    rotation::saved_key,
     transfers::backups::{self, plan::drill_room, record::BackupRecord},
 };
 use bulkhead_api::BackupOverview;
@@ -85,7 +86,13 @@ pub fn backup_problems(
     problems.extend(audit_job.and_then(|job| data_protection::audit_backup_problem(&job, &checks)));
     let job_errors = read::backups::target_job_errors(&view)?.errors;
     problems.extend(job_errors.iter().map(|(job, error)| data_protection::target_job_problem(*job, error)));
-    Ok((problems, coverage.without_unreadable(count_unreadable_backups(index, &checks))))
+
+    // The check of the secrets reports an unsaved key, or the error.
+    let unreadable_count = match saved_key::unsaved_digest(cx, &view) {
+        Ok(None) => count_unreadable_backups(index, &checks),
+        Ok(Some(_)) | Err(_) => index.backed_up_accounts.len(),
+    };
+    Ok((problems, coverage.without_unreadable(unreadable_count)))
 }
 
 /// Appends the accounts that cannot be drilled to `coverage`. They are not a problem, because a small fleet that is

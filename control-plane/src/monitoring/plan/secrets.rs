@@ -6,7 +6,10 @@ use crate::{
     limits::ROTATION_DURATION_EXPECTED,
     monitoring::rules::{DetectedProblem, secrets},
     provision::ProvisionError,
-    rotation::plan::{is_rotation_interrupted, rotation_status},
+    rotation::{
+        plan::{is_rotation_interrupted, rotation_status},
+        saved_key,
+    },
 };
 use bulkhead_model::Timestamp;
 
@@ -18,6 +21,7 @@ pub(super) fn problems(cx: &Context, now: Timestamp) -> Result<Vec<DetectedProbl
             problems.push(secrets::stalled_rotation(&rotation.waiting_for));
         }
         None if is_rotation_interrupted(cx, &view)? => problems.push(secrets::interrupted_rotation()),
+        None if saved_key::unsaved_digest(cx, &view)?.is_some() => problems.push(secrets::unsaved_backup_key()),
         None if read::secrets::history(&view)?.is_recovery_file_outdated => {
             problems.push(secrets::outdated_recovery_file());
         }

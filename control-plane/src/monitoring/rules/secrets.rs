@@ -24,6 +24,16 @@ pub fn interrupted_rotation() -> DetectedProblem {
     )
 }
 
+pub fn unsaved_backup_key() -> DetectedProblem {
+    warning(
+        ProblemKind::SecretsNeedAttention,
+        "recovery file",
+        "none has been saved with the current backup key, so no account counts as backed up",
+        "none, but the backups would be unreadable after the loss of the data directory",
+        "run `bulkhead recovery-file save FILE`, and keep FILE on another machine",
+    )
+}
+
 pub fn outdated_recovery_file() -> DetectedProblem {
     problem(
         "recovery file",
