@@ -1,7 +1,8 @@
 //! The cell's time: the time on which most of its nodes' clocks agree, so that a jump of one clock has no effect.
 //!
-//! Between comparisons with the other nodes' clocks, this node's time advances by its monotonic clock. The time is used
-//! only for timestamps and for the age of signed requests. This module must not depend on stored data.
+//! Between comparisons with the other nodes' clocks, this node's time advances by its monotonic clock. A jump of most
+//! clocks moves the cell's time, and is caught by the [trusted time](bulkhead_model::clock). This module must not depend
+//! on stored data.
 
 use bulkhead_cell_limits::CLOCK_SKEW_MAX;
 use bulkhead_model::Timestamp;
@@ -78,7 +79,7 @@ pub async fn run(replica: Replica, env: Env) {
             continue;
         }
 
-        let extrapolated_time = last_agreed_time.map(|_| env.clock.wall_time());
+        let extrapolated_time = last_agreed_time.map(|_| env.clock.unchecked_time());
         let cell_time = agreed_time(extrapolated_time, local_time, &peer_times);
         let is_local_clock_skewed =
             cell_time.0.abs_diff(local_time.0) > CLOCK_SKEW_MAX.as_millis().try_into().unwrap_or(u64::MAX);

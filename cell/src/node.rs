@@ -162,6 +162,7 @@ impl Node {
         }
 
         let index = IndexHandle::new(replica.clone(), env.clone(), config.file.node);
+        start_clock(&index, config.blueprint.is_standalone(), &env).await;
         let (routes, index) = Routes::start(&config, index, &transport, &env).await;
         let keyring = startup_keys::build_keyring(&config, &index.local_view(), &env.tasks)?;
         let control_plane = build_failover_client(&config, &transport);
@@ -178,7 +179,7 @@ impl Node {
                 .with_admission(admission.clone())
                 .with_fault_injector(fault_injector.clone());
 
-        start_membership_and_clock_tasks(&replica, &chunks, &env);
+        env.tasks.spawn("membership", sync_chunk_topology(env.clone(), replica.clone(), chunks.clone()));
         let job_state = Arc::default();
         let settings = start_settings_sync(&config, control_plane.clone(), &env);
 
@@ -418,13 +419,20 @@ async fn open_stores(
     Ok((replica, chunks, Some(startup_reserve)))
 }
 
-fn start_membership_and_clock_tasks(replica: &Replica, chunks: &ChunkStore, env: &Env) {
-    env.tasks.spawn("membership", sync_chunk_topology(env.clone(), replica.clone(), chunks.clone()));
-    // A standalone node follows its machine's clock. No peer could confirm a jump, so the node's time would stay wrong
-    // after the machine was suspended or its clock was corrected.
-    if !chunks.is_standalone() {
+/// Starts to agree on the time with the other nodes, if there are any, and to check it against the trusted time.
+async fn start_clock(index: &IndexHandle, is_standalone: bool, env: &Env) {
+    let replica = index.replica();
+    if !is_standalone {
+        if replica.status().members.len() != 1 {
+            env.clock.mark_unconfirmed();
+        }
         env.tasks.spawn("clock", clock::run(replica.clone(), env.clone()));
     }
+
+    // A node with a damaged index must start, so that it can rebuild it.
+    let stored_time = index.local_view().last_command_time();
+    let stored_time = stored_time.inspect_err(|error| tracing::error!(%error, "cannot read the index's time"));
+    replica.keep_trusted_time(stored_time.unwrap_or_default()).await;
 }
 
 /// Adds the node's journals of requests, and starts their jobs.

@@ -160,6 +160,7 @@ impl Node {
             return Err(BootstrapError::NoData { data_dir: config.data }.into());
         }
 
+        keep_trusted_time(&replica).await;
         let outdated_copy_detector = OutdatedCopyDetector::new(&config);
         let [api_options, peer_options] = listener_options(&transport, &tokens.machine);
         let peer_server = start_peer_server(&config, &replica, &outdated_copy_detector, peer_options, &env).await?;
@@ -431,6 +432,13 @@ pub fn replica_config(
         peer_token,
         transport_security,
     }
+}
+
+async fn keep_trusted_time(replica: &Replica) {
+    // A node with a damaged directory must start, so that it can rebuild it.
+    let stored_time = crate::directory::read::meta(&replica.local_view()).map(|meta| meta.last_command_at);
+    let stored_time = stored_time.inspect_err(|error| tracing::error!(%error, "cannot read the directory's time"));
+    replica.keep_trusted_time(stored_time.unwrap_or_default()).await;
 }
 
 async fn open_replica(

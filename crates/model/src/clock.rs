@@ -4,7 +4,10 @@
 //! within [`CLOCK_JUMP_TOLERANCE`], and otherwise advances by the monotonic clock. While they differ, things are dated
 //! with the later time and expire by the earlier one.
 
+#![allow(clippy::disallowed_methods, reason = "the `JsonSchema` derive generates calls to `unwrap`")]
+
 use crate::Timestamp;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
@@ -13,7 +16,7 @@ use std::time::Duration;
 pub const CLOCK_JUMP_TOLERANCE: Duration = Duration::from_hours(1);
 
 /// A clock that differs from the trusted time by more than [`CLOCK_JUMP_TOLERANCE`].
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ClockJump {
     pub clock_time: Timestamp,
     pub trusted_time: Timestamp,
@@ -49,7 +52,7 @@ pub fn limit_stored_time(stored_time: Timestamp, expiry_time: Timestamp) -> Time
 }
 
 /// What a node tells others about its clock.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ClockReport {
     pub clock_time: Timestamp,
     pub trusted_time: Timestamp,
@@ -65,7 +68,8 @@ impl ClockReport {
     /// Returns this node's state after it has learnt from `other`, or `None` if there is nothing to learn.
     ///
     /// A node that has kept the time for as long as a jump is large, and saw no jump itself, confirms the clock that
-    /// jumped. A newer node cannot know better, so it joins the hold instead.
+    /// jumped. A newer node cannot know better, so it joins the hold instead. If neither saw a jump, the newer node
+    /// takes over the other's history.
     pub fn corrected_by(self, other: Self) -> Option<Self> {
         if ClockJump::between(self.clock_time, other.clock_time).is_some() {
             return None;
@@ -74,6 +78,7 @@ impl ClockReport {
         let trusted_time = match (self.jump(), other.jump()) {
             (Some(jump), None) if other.has_tracked_longer_than(jump) => self.clock_time,
             (None, Some(jump)) if jump.is_forward() && !self.has_tracked_longer_than(jump) => other.trusted_time,
+            (None, None) if other.tracked_since < self.tracked_since => self.trusted_time,
             _ => return None,
         };
         Some(Self { trusted_time, tracked_since: other.tracked_since, ..self })
@@ -121,6 +126,14 @@ mod tests {
         assert_eq!(new_node.corrected_by(report(1_100, 1_200, 900)), None);
         assert_eq!(report(1_100, 1_200, 900).corrected_by(new_node), None);
         assert_eq!(report(1_100, 1_100, 900).corrected_by(report(1_100, 1_000, 900)), None, "it knows better");
+    }
+
+    #[test]
+    fn new_node_takes_over_the_history_of_a_node_that_agrees() {
+        let old_node = report(1_100, 1_100, 900);
+        assert_eq!(report(1_100, 1_100, 1_100).corrected_by(old_node), Some(old_node));
+        assert_eq!(old_node.corrected_by(report(1_100, 1_100, 1_100)), None);
+        assert_eq!(old_node.corrected_by(old_node), None);
     }
 
     #[test]

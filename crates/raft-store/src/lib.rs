@@ -46,6 +46,7 @@ mod snapshot;
 mod sole_node;
 mod status_reports;
 mod store;
+mod trusted_time;
 mod types;
 mod voters;
 

@@ -124,6 +124,10 @@ pub const SLOW_LEADER_LATENCY_MARGIN: Duration = Duration::from_millis(20);
 pub const SLOW_LEADER_COOLDOWN: Duration = Duration::from_secs(10);
 /// How long a leader that is about to stop waits for another node to take over.
 pub const STEP_DOWN_TIMEOUT: Duration = Duration::from_secs(1);
+/// Time between two comparisons of the clock with the trusted time, after which the trusted time follows the clock.
+pub const TRUSTED_TIME_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// Time between two saves of the trusted time. Up to this much is added to the downtime of a restart.
+pub const TRUSTED_TIME_SAVE_INTERVAL: Duration = Duration::from_secs(60);
 /// Time between two status reports to the other members.
 pub const STATUS_REPORT_INTERVAL: Duration = Duration::from_secs(1);
 /// The time between two status reports while the node has no peers and is not the leader.

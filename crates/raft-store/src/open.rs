@@ -25,6 +25,7 @@ use crate::{
     slow_leader::LatencyProber,
     status_reports::StatusReporter,
     store::Store,
+    trusted_time::{TrustedTimeKeeper, TrustedTimeStorage},
     types::Raft,
 };
 use bulkhead_model::NodeId;
@@ -77,6 +78,7 @@ pub(crate) struct ReplicaInner {
     pub restart_token: CancellationToken,
     pub format_gate: FormatGate,
     pub peer_rpc: PeerRpc,
+    pub trusted_time: Arc<TrustedTimeKeeper>,
     /// Locks the data directory against other processes.
     _lock: File,
 }
@@ -90,6 +92,7 @@ pub(crate) async fn open(
 ) -> Result<ReplicaInner, OpenError> {
     let expelled_nodes = ExpelledNodes::load(&config.dir, config.node_id.0).map_err(open_error("the EXPELLED file"))?;
     let peer_rpc = PeerRpc::new(backend.client, expelled_nodes);
+    let trusted_time = TrustedTimeKeeper::new(TrustedTimeStorage::new(&config.dir, &backend.medium), env.clone());
     let DataDirectory { store, checkpoints, log, log_end_position: log_end, incarnation, rebuild_failed, lock } =
         DataDirectory::open(&config, &*machine, &peer_rpc, &env, backend.medium).await?;
 
@@ -169,6 +172,7 @@ pub(crate) async fn open(
         restart_token,
         format_gate,
         peer_rpc,
+        trusted_time,
         _lock: lock,
     })
 }

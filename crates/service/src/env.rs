@@ -135,9 +135,9 @@ impl Clock {
     }
 
     /// Returns the time by which things expire in a replicated store whose own time is `stored_time`. That is
-    /// `stored_time`, unless it is far ahead of [`Clock::expiry_time`] in a process that keeps a trusted time.
+    /// `stored_time`, unless it is far ahead of [`Clock::expiry_time`].
     pub fn expiry_time_at(&self, stored_time: Timestamp) -> Timestamp {
-        if self.report().is_some() { limit_stored_time(stored_time, self.expiry_time()) } else { stored_time }
+        limit_stored_time(stored_time, self.expiry_time())
     }
 
     /// Returns the difference between the clock and the trusted time, if it exceeds the tolerance.

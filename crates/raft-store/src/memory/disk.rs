@@ -8,6 +8,7 @@
 use super::MemoryStore;
 use crate::{
     machine::{Mutation, StateColumnFamily},
+    trusted_time::SavedTime,
     types::{Entry, LogId, Vote},
 };
 use bulkhead_service::env::Rng;
@@ -26,6 +27,7 @@ struct Inner {
     databases: BTreeMap<u64, DatabaseContents>,
     last_database_number: u64,
     log: LogContents,
+    trusted_time: Option<SavedTime>,
     disk_counters: DiskCounters,
 }
 
@@ -114,6 +116,14 @@ impl MemoryDisk {
         inner.log.sync_oldest(surviving_count);
         inner.disk_counters.lost_records += std::mem::take(&mut inner.log.unsynced).len() as u64;
         inner.disk_counters.lost_records += std::mem::take(&mut inner.log.page_cache_only).len() as u64;
+    }
+
+    pub(crate) fn trusted_time(&self) -> Option<SavedTime> {
+        self.inner.lock().trusted_time
+    }
+
+    pub(crate) fn set_trusted_time(&self, saved: SavedTime) {
+        self.inner.lock().trusted_time = Some(saved);
     }
 
     /// Returns an independent copy of this disk, like a snapshot of a volume.

@@ -64,6 +64,7 @@ const HELP: &[(&str, &str)] = &[
     ("chunk_trash_rescued_total", "Chunks in emptied extents that were still needed, and were copied."),
     ("chunk_write_seconds", "Time to store a chunk, with its sync."),
     ("chunk_writes_abandoned_total", "Writes skipped because their request had already ended."),
+    ("clock_jump_seconds", "How far the clock is ahead of the trusted time; 0 unless a jump is unconfirmed."),
     ("clock_offset_seconds", "How far the machine's clock is ahead of the time of its cell."),
     ("coding_bytes", "Length of the cell's blobs, by phase of erasure coding."),
     ("coding_coded_bytes_total", "Length of the blobs that the node has erasure coded."),
