@@ -5,6 +5,7 @@ use crate::{
     identity,
     limits::LOG_FILE_BYTES_MAX,
     log::LogStore,
+    log_repair::{self, ClosedReplica},
     machine::StateMachine,
     medium::{Log, StorageMedium},
     memory::MemoryLog,
@@ -53,6 +54,7 @@ impl DataDirectory {
 
         let is_simulated = matches!(medium, StorageMedium::Memory(_));
         let (incarnation, checkpoints) = run_blocking(env, &config.dir, move |dir| {
+            log_repair::finish_replacement(dir).map_err(open_error("the log"))?;
             let incarnation = identity::load_incarnation(dir, node)?;
             fs::create_dir_all(dir.join("log")).map_err(open_error("the log's directory"))?;
             if is_simulated {
@@ -65,7 +67,13 @@ impl DataDirectory {
         .await?;
 
         let opened_store = Arc::default();
-        let mut log = open_log(config, &medium, Arc::clone(&opened_store), env).await.map_err(open_error("the log"))?;
+        let open = || open_log(config, &medium, Arc::clone(&opened_store), env);
+        let mut log = if incarnation.is_some() && !is_simulated {
+            let replica = ClosedReplica { dir: config.dir.clone(), node_id: node, families: machine.families() };
+            open_or_repair_log(replica, open, env).await?
+        } else {
+            open().await.map_err(open_error("the log"))?
+        };
         let newest_format = machine.newest_format();
         let mut rebuild_failed = false;
         if incarnation.is_some() && Store::is_damaged(&state_dir).map_err(open_error("the state"))? {
@@ -112,6 +120,23 @@ async fn run_blocking<T: Send + 'static>(
 ) -> Result<T, OpenError> {
     let dir = dir.to_owned();
     env.tasks.run_blocking_work(move || work(&dir)).await.map_err(open_error("the disk"))?
+}
+
+/// Opens an existing log. A damaged one is repaired first, if that loses nothing.
+async fn open_or_repair_log<F: Future<Output = io::Result<Log>>>(
+    replica: ClosedReplica,
+    open: impl Fn() -> F,
+    env: &Env,
+) -> Result<Log, OpenError> {
+    let dir = replica.dir.clone();
+    let replica = run_blocking(env, &dir, move |_| replica.check_newest_file().map(|()| replica)).await?;
+    let error = match open().await {
+        Ok(log) => return Ok(log),
+        Err(error) => error,
+    };
+
+    let is_repaired = run_blocking(env, &dir, move |_| replica.repair_without_loss(false)).await?;
+    if is_repaired { open().await } else { Err(error) }.map_err(open_error("the log"))
 }
 
 /// Opens the log. Purges fail until `store` is set, because a purge must first sync the state store.

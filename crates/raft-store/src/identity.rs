@@ -63,6 +63,11 @@ pub(crate) async fn lock_directory(dir: &Path, clock: &Clock) -> Result<File, Op
     }
 }
 
+/// Returns whether a directory has been given an incarnation.
+pub(crate) fn exists(dir: &Path) -> io::Result<bool> {
+    dir.join(NODE_FILE).try_exists()
+}
+
 /// Returns the incarnation of a directory, or `None` if the directory is new.
 ///
 /// # Errors

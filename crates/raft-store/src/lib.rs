@@ -4,6 +4,7 @@
 
 pub mod handle;
 pub mod limits;
+pub mod log_repair;
 pub mod machine;
 pub mod membership;
 pub mod memory;

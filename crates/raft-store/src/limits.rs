@@ -161,6 +161,8 @@ pub const PURGE_ENTRIES_MIN: u64 = 256;
 /// The maximum number of requests queued for the consensus task.
 pub const CONSENSUS_QUEUE_MAX: u64 = 8192;
 
+/// RocksDB's block cache while the repair of a log reads the state's applied position.
+pub const REPAIR_CACHE_BYTES: usize = 1 << 20;
 /// The largest log file. The newest file's entries are in memory, so this bounds that memory too.
 pub const LOG_FILE_BYTES_MAX: usize = 16 << 20;
 /// Memory for the newest entries, from which they are applied and sent to followers. Entries that are not in a file yet

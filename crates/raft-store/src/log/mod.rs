@@ -16,6 +16,7 @@
 mod model;
 mod page_cache;
 pub(crate) mod record;
+pub(crate) mod salvage;
 mod sync_delay;
 mod tail;
 #[cfg(test)]

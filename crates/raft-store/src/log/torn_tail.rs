@@ -6,7 +6,7 @@
 //! these cases from damage. A log file only grows, so lost sectors read as zeros. The first record that does not decode
 //! is torn if all of its bytes within some sector are zeros, or if the file is all zeros from within the record to the
 //! end. No sync ever covered a torn record, so nothing after it was acknowledged either, and the file is truncated
-//! there. Anything else is still treated as damage and stops the node.
+//! there. Anything else is damage, which [`crate::log_repair`] handles.
 //!
 //! A tail that is torn across two files, where the newer one exists and the older one lost its end, cannot be
 //! distinguished from damage. Such a node must be replaced.
@@ -26,10 +26,10 @@ use std::{
 /// The number of bytes that a disk writes atomically.
 const SECTOR_BYTES: usize = 512;
 /// The size of an append record's header: record kind, log id and payload header.
-const APPEND_HEADER_BYTES: usize = 4 + 24 + 2 + 4;
-const CHECKSUM_BYTES: usize = 8;
+pub(super) const APPEND_HEADER_BYTES: usize = 4 + 24 + 2 + 4;
+pub(super) const CHECKSUM_BYTES: usize = 8;
 /// The kind of a record that holds an entry.
-const APPEND_RECORD_KIND: u32 = 1;
+pub(super) const APPEND_RECORD_KIND: u32 = 1;
 /// An upper bound on the size of every record that is not an append.
 const NON_APPEND_RECORD_BYTES_MAX: usize = 128;
 
@@ -80,7 +80,7 @@ fn find_damage_in_newest_file(config: &Arc<Config>) -> io::Result<Option<(ChunkI
 }
 
 /// Returns whether the record that begins at `offset` is torn.
-fn is_torn(file: &[u8], offset: usize) -> bool {
+pub(super) fn is_torn(file: &[u8], offset: usize) -> bool {
     let Some(record) = file.get(offset..) else { return false };
     let read_u32 =
         |offset: usize| record.get(offset..offset + 4).and_then(|bytes| bytes.try_into().ok()).map(u32::from_be_bytes);
