@@ -75,3 +75,9 @@ pub const AUDIT_FILES_PER_FOLDER: u64 = 1_000;
 /// only keep arithmetic on a forged file from overflowing.
 pub const CHAIN_BYTES_MAX: u64 = 1 << 60;
 pub const INDEX_CONTENT_BYTES_MAX: u64 = 1 << 48;
+
+/// The number of owner records that a target keeps. An original can disown only a copy that has added fewer claims.
+pub const CLAIMS_KEPT: usize = 64;
+pub const CLAIMS_PRUNED_AT_ONCE: usize = 2;
+/// The number of disowned copies that an owner record lists. The oldest is dropped first.
+pub const DISOWNED_BRANCHES_MAX: usize = 1_024;

@@ -56,6 +56,7 @@ pub async fn back_up(
         let has_current_key = name.ends_with(&repository.keys.chain_name_suffix());
         let chain = Chain::load(repository, account, name).await?;
         let must_end_chain = needs_full_backup && !is_new_unrecorded_chain && !chain.backup_points().is_empty()
+            || chain.has_disowned_files
             || chain.has_too_many_restrictions_files();
         let last_index_file_summary = chain.index_file_summaries.last();
         let is_same_cell = last_index_file_summary.is_some_and(|(summary, _)| {

@@ -233,6 +233,14 @@ impl BucketStore {
         ))
     }
 
+    /// Hides a file in a versioned bucket, which object lock allows.
+    pub async fn add_delete_marker(&self, name: &str) -> Result<(), BackupError> {
+        match self.send(Method::DELETE, Some(name), &[], &[], Bytes::new()).await? {
+            (status, _) if status.is_success() => Ok(()),
+            response => Err(self.request_error(&format!("DELETE {name}"), response)),
+        }
+    }
+
     async fn has_contents(&self, name: &str, bytes: &[u8]) -> Result<bool, BackupError> {
         // The last range extends past the end of `bytes`, so that a longer stored file is detected as different.
         for start in (0..=bytes.len()).step_by(READ_BYTES_MAX) {

@@ -54,6 +54,9 @@ pub struct IndexFileSummary {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[serde(rename = "skipped")]
     pub skipped_chunks: Vec<(u128, u32, u32)>,
+    /// The number of the [claim](super::claims) under which the file was written. Earlier builds did not write it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub claim: Option<u32>,
 }
 
 impl IndexFileSummary {
@@ -188,6 +191,9 @@ pub struct Chain {
     /// The error from the first damaged index file, if any. That file and all later ones are missing from
     /// `index_file_summaries`.
     pub index_file_error: Option<BackupError>,
+    /// Whether a disowned copy has written an index file. That file and all later ones are missing from
+    /// `index_file_summaries`, and the chain cannot be extended.
+    pub(super) has_disowned_files: bool,
     /// The names of the files in the chain's directory when it was loaded.
     pub(super) file_names: Vec<String>,
 }
@@ -203,6 +209,7 @@ impl Chain {
             cipher,
             index_file_summaries: Vec::new(),
             index_file_error: None,
+            has_disowned_files: false,
             file_names: Vec::new(),
         }
     }
@@ -225,7 +232,7 @@ impl Chain {
             stream::iter(last_index_number.into_iter().flat_map(|last_index_number| 0..=last_index_number))
                 .map(|number| chain.read_summary(repository, number).boxed())
                 .buffered(CONCURRENT_INDEX_FILE_READS);
-        let mut summaries = Vec::new();
+        let mut summaries: Vec<(IndexFileSummary, u64)> = Vec::new();
         let mut index_file_error = None;
 
         while let Some(summary) = pending_summaries.next().await.filter(|_| index_file_error.is_none()) {
@@ -237,6 +244,15 @@ impl Chain {
         }
 
         drop(pending_summaries);
+        for position in 0..summaries.len() {
+            if repository.is_disowned(summaries[position].0.claim).await? {
+                summaries.truncate(position);
+                index_file_error = None;
+                chain.has_disowned_files = true;
+                break;
+            }
+        }
+
         chain.index_file_summaries = summaries;
         chain.index_file_error = index_file_error;
         chain.file_names = names;

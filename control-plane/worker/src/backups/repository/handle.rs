@@ -19,6 +19,8 @@ pub struct ChainHandle {
     key_fingerprint: String,
     #[serde(rename = "writer")]
     writing_fleet: Option<FleetId>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    claim: Option<u32>,
     file_key: [u8; 32],
     pub account: AccountId,
     pub name: String,
@@ -53,6 +55,8 @@ impl ChainHandle {
             env: env.clone(),
             target,
             writing_fleet: self.writing_fleet,
+            claim: self.claim,
+            disowned_claims: Mutex::default(),
             missing_files: Mutex::default(),
         };
 
@@ -73,6 +77,7 @@ impl BackupRepository {
             target: self.target.clone(),
             key_fingerprint: self.keys.fingerprint(),
             writing_fleet: self.writing_fleet,
+            claim: self.claim,
             file_key: self.keys.file_key(&chain.path),
             account: chain.account,
             name: chain.name.clone(),

@@ -1,11 +1,11 @@
-//! Records an account's purges and failovers in the backup target, encoded in the names of empty files next to its
+//! Records an account's purges and failovers in the backup target, encoded in the names of files next to its
 //! backup chains (full backups with their incremental backups).
 //!
 //! A worker that has lost contact with the control plane can finish a backup after a purge or a failover. An event
 //! therefore applies to all chains that started before it, including those that have no file yet. The control plane
 //! never extends such a chain.
 
-use super::{BackupError, BackupRepository, Chain, ChainMarker, IndexFileSummary, chain, days};
+use super::{BackupError, BackupRepository, Chain, ChainMarker, IndexFileSummary, chain, claims::ClaimTag, days};
 use bulkhead_model::{AccountId, CellId, Epoch, Timestamp};
 use bytes::Bytes;
 
@@ -34,7 +34,8 @@ impl HistoryEvent {
     }
 
     fn parse(file: &str) -> Option<Self> {
-        Some(match file.split('.').collect::<Vec<_>>()[..] {
+        let name = file.split_once('@').map_or(file, |(name, _)| name);
+        Some(match name.split('.').collect::<Vec<_>>()[..] {
             ["started"] => Self::ChainStarted,
             ["purged", at] => Self::Purged(Timestamp(at.parse().ok()?)),
             ["left", cell, epoch, at] => Self::LeftCell {
@@ -76,7 +77,42 @@ impl History {
 impl BackupRepository {
     pub(super) async fn history(&self, account: AccountId) -> Result<History, BackupError> {
         let files = self.store.list(&format!("{account}/history/")).await?;
-        Ok(History(files.iter().filter_map(|file| HistoryEvent::parse(file)).collect()))
+        let mut events = Vec::new();
+        for file in files {
+            let Some(event) = HistoryEvent::parse(&file) else { continue };
+            let path = format!("{account}/history/{file}");
+            if event == HistoryEvent::ChainStarted || !self.is_disowned_event(&path).await? {
+                events.push(event);
+            }
+        }
+        Ok(History(events))
+    }
+
+    async fn is_disowned_event(&self, path: &str) -> Result<bool, BackupError> {
+        if self.load_disowned_claims().await?.is_empty() {
+            return Ok(false);
+        }
+        let bytes = self.store.read_range(path, None).await?.unwrap_or_default();
+        self.is_disowned(serde_json::from_slice::<ClaimTag>(&bytes).unwrap_or_default().claim).await
+    }
+
+    async fn write_event(
+        &self,
+        account: AccountId,
+        event: &HistoryEvent,
+        retain_until: Option<Timestamp>,
+    ) -> Result<(), BackupError> {
+        let mut path = format!("{account}/history/{}", event.file_name());
+        let Some(claim) = self.claim.filter(|_| *event != HistoryEvent::ChainStarted) else {
+            return self.write(&path, Bytes::new(), retain_until).await;
+        };
+
+        // A disowned copy may have recorded the same event, and its file cannot be replaced.
+        if self.is_disowned_event(&path).await? {
+            path = format!("{path}@{claim}");
+        }
+        let tag = serde_json::to_vec(&ClaimTag { claim: Some(claim) }).expect("plain data");
+        self.write(&path, tag.into(), retain_until).await
     }
 
     /// Writes the events that the target does not have yet. If the account has no files in the target, does nothing
@@ -106,7 +142,7 @@ impl BackupRepository {
                 .filter(|newest_chain_start| matches!(event, HistoryEvent::Purged(at) if at < newest_chain_start))
                 .map(HistoryEvent::Purged);
             for event in later_purge.iter().filter(|later_purge| !history.0.contains(later_purge)).chain([event]) {
-                self.write(&format!("{account}/history/{}", event.file_name()), Bytes::new(), retain_until).await?;
+                self.write_event(account, event, retain_until).await?;
             }
         }
 

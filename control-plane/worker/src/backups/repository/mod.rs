@@ -14,6 +14,7 @@ pub mod backup;
 mod bucket;
 mod chain;
 mod cipher;
+mod claims;
 mod credentials;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
@@ -38,6 +39,7 @@ pub mod writer;
 
 pub use audit_files::{RawAuditFile, audit_file_path};
 pub use chain::{Chain, ChainMarker, IndexFileSummary};
+pub use claims::{ClaimKind, TargetClaim, TargetClaimId};
 pub use handle::{ChainHandle, MissingFiles, SecretsKey};
 pub use history::HistoryEvent;
 pub use listing::{BackupListing, LastBackup};
@@ -125,6 +127,10 @@ pub struct BackupRepository {
     pub target: BackupTarget,
     /// The fleet on whose behalf files are written and removed.
     writing_fleet: Option<FleetId>,
+    /// The number of the claim under which files are written.
+    claim: Option<u32>,
+    /// From the newest owner record that was read, if any.
+    disowned_claims: Mutex<Option<claims::DisownedClaims>>,
     missing_files: Mutex<MissingFiles>,
 }
 
@@ -190,6 +196,8 @@ impl BackupRepository {
             env: env.clone(),
             target,
             writing_fleet: None,
+            claim: None,
+            disowned_claims: Mutex::default(),
             missing_files: Mutex::default(),
         })
     }

@@ -1,12 +1,44 @@
 //! Stores an account's latest restrictions (revocations of access) next to its backup chains, so that they also apply
 //! when an earlier backup is restored.
 
-use super::{BackupError, BackupRepository, Chain};
+use super::{BackupError, BackupRepository, Chain, claims::ClaimTag};
 use crate::limits::backups::{RESTRICTIONS_FILES_KEPT, RESTRICTIONS_FILES_PER_CHAIN_MAX, RESTRICTIONS_WRITE_ATTEMPTS};
-use bulkhead_model::{AccountId, restrictions::Restrictions};
+use bulkhead_model::{
+    AccountId,
+    restrictions::{RestrictionState, Restrictions},
+};
 use bulkhead_service::cipher::RecordCipher;
+use serde::{Serialize, de::IgnoredAny};
 
 const RESTRICTIONS_FILE_SUFFIX: &str = ".restrictions";
+
+enum RestrictionsFile {
+    Intact(Restrictions),
+    /// Written by a copy that the original has disowned.
+    Disowned,
+    MissingOrDamaged,
+}
+
+/// The file's claim is a field of its first entry, where release 0.1.0 ignores it.
+#[derive(Serialize)]
+struct TaggedState {
+    #[serde(flatten)]
+    state: RestrictionState,
+    #[serde(flatten)]
+    tag: ClaimTag,
+}
+
+fn encode(restrictions: &Restrictions, mut claim: Option<u32>) -> Vec<u8> {
+    let entries = restrictions
+        .entries()
+        .map(|(restriction, &state)| (restriction, TaggedState { state, tag: ClaimTag { claim: claim.take() } }));
+    serde_json::to_vec(&Vec::from_iter(entries)).expect("plain data")
+}
+
+fn decode(plaintext: &[u8]) -> Option<(Restrictions, Option<u32>)> {
+    let tags: Vec<(IgnoredAny, ClaimTag)> = serde_json::from_slice(plaintext).ok()?;
+    Some((serde_json::from_slice(plaintext).ok()?, tags.first().and_then(|(_, tag)| tag.claim)))
+}
 
 impl Chain {
     /// Whether a new chain should be started, because this one would become slow to list.
@@ -76,7 +108,10 @@ impl BackupRepository {
     ) -> Result<(), BackupError> {
         let chain_path = format!("{account}/{chain}");
         let saved_restrictions = match numbers.last() {
-            Some(&number) => self.read_restrictions(&chain_path, number).await?.unwrap_or_default(),
+            Some(&number) => match self.read_restrictions(&chain_path, number).await? {
+                RestrictionsFile::Intact(restrictions) => restrictions,
+                RestrictionsFile::Disowned | RestrictionsFile::MissingOrDamaged => Restrictions::default(),
+            },
             None => Restrictions::default(),
         };
 
@@ -86,7 +121,7 @@ impl BackupRepository {
         }
 
         let file = file_name(&chain_path, numbers.last().map_or(0, |last_number| last_number.saturating_add(1)));
-        let plaintext = serde_json::to_vec(&merged_restrictions).expect("plain data");
+        let plaintext = encode(&merged_restrictions, self.claim);
         let mut ciphertext = Vec::new();
         self.restrictions_cipher(&chain_path).encrypt_into(&self.env.rng, &file, &plaintext, &mut ciphertext);
         self.write(&file, ciphertext.into(), self.retain_until(chain)).await?;
@@ -111,12 +146,18 @@ impl BackupRepository {
     ) -> Result<Restrictions, BackupError> {
         for (chain, _) in self.list_chains(account).await?.into_iter().rev() {
             let chain_path = format!("{account}/{chain}");
-            for number in self.restrictions_numbers(&chain_path).await?.into_iter().rev().take(RESTRICTIONS_FILES_KEPT)
-            {
+            let mut damaged_count = 0;
+            for number in self.restrictions_numbers(&chain_path).await?.into_iter().rev() {
                 match self.read_restrictions(&chain_path, number).await? {
-                    Some(restrictions) => return Ok(restrictions),
-                    None if skips_damaged_files => {}
-                    None => return Err(self.unreadable_restrictions_error(&chain_path, number)),
+                    RestrictionsFile::Intact(restrictions) => return Ok(restrictions),
+                    RestrictionsFile::Disowned => {}
+                    RestrictionsFile::MissingOrDamaged if skips_damaged_files => damaged_count += 1,
+                    RestrictionsFile::MissingOrDamaged => {
+                        return Err(self.unreadable_restrictions_error(&chain_path, number));
+                    }
+                }
+                if damaged_count == RESTRICTIONS_FILES_KEPT {
+                    break;
                 }
             }
         }
@@ -140,13 +181,17 @@ impl BackupRepository {
         Ok(file_numbers(&self.store.list(&format!("{chain_path}/")).await?))
     }
 
-    /// Reads and decrypts a restrictions file. Returns `None` if the file is missing or damaged.
-    async fn read_restrictions(&self, chain_path: &str, number: u32) -> Result<Option<Restrictions>, BackupError> {
+    /// Reads and decrypts a restrictions file.
+    async fn read_restrictions(&self, chain_path: &str, number: u32) -> Result<RestrictionsFile, BackupError> {
         let file = file_name(chain_path, number);
         let ciphertext = self.store.read_range(&file, None).await?;
         let plaintext =
             ciphertext.and_then(|ciphertext| self.restrictions_cipher(chain_path).decrypt(&file, &ciphertext));
-        Ok(plaintext.and_then(|plaintext| serde_json::from_slice(&plaintext).ok()))
+        Ok(match plaintext.and_then(|plaintext| decode(&plaintext)) {
+            Some((_, claim)) if self.is_disowned(claim).await? => RestrictionsFile::Disowned,
+            Some((restrictions, _)) => RestrictionsFile::Intact(restrictions),
+            None => RestrictionsFile::MissingOrDamaged,
+        })
     }
 
     /// Returns the cipher for restrictions files. It uses a separate key, because transfer workers have the key of the

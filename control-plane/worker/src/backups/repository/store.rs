@@ -174,6 +174,14 @@ impl TargetStore {
         }
     }
 
+    /// Like [`TargetStore::remove_file`], but if object lock retains the file, only removes it from listings.
+    pub async fn remove_or_hide_file(&self, name: &str) -> Result<(), BackupError> {
+        match (self.remove_file(name).await, self) {
+            (Err(_), Self::Bucket(bucket)) if bucket.has_object_lock() => bucket.add_delete_marker(name).await,
+            (result, _) => result,
+        }
+    }
+
     pub async fn remove_all(&self, prefix: &str) -> Result<(), BackupError> {
         match self {
             Self::Bucket(bucket) => bucket.remove_all(prefix).await,

@@ -200,6 +200,7 @@ impl<'w> Writer<'w> {
             backup_point: None,
             account_name: Some(name.clone()),
             skipped_chunks: Vec::new(),
+            claim: None,
         }
     }
 
@@ -408,7 +409,8 @@ impl<'w> Writer<'w> {
 
         self.check_still_active().await?;
         let summary = std::mem::replace(&mut self.summary, Self::empty_summary(self.source));
-        let summary = IndexFileSummary { export_position: hex::encode(&self.position), backup_point, ..summary };
+        let export_position = hex::encode(&self.position);
+        let summary = IndexFileSummary { export_position, backup_point, claim: self.repository.claim, ..summary };
         let number = u32::try_from(self.chain.index_file_summaries.len()).unwrap_or(u32::MAX);
         let mut encrypted_summary = Vec::new();
         let plaintext = serde_json::to_vec(&summary).expect("plain data");

@@ -1,8 +1,16 @@
-//! Tests of backup target ownership when two fleets use the same target.
+//! Tests of backup target ownership when two fleets, or two copies of one, use the same target.
 
 use super::{BackupFixture, FLEET, account, chain_names};
-use crate::backups::repository::{BackupError, BackupRepository, ChainMarker};
-use bulkhead_model::FleetId;
+use crate::{
+    backups::repository::{
+        BackupError, BackupRepository, ChainMarker, ClaimKind, HistoryEvent, TargetClaim, TargetClaimId,
+    },
+    limits::backups::CLAIMS_KEPT,
+};
+use bulkhead_model::{
+    FleetId, Timestamp,
+    restrictions::{Restriction, Restrictions},
+};
 use std::{fs, time::Duration};
 
 const OTHER_FLEET: FleetId = FleetId(2);
@@ -80,4 +88,56 @@ async fn damaged_owner_file_blocks_writes_until_takeover() {
     assert!(matches!(repository.remove_account(account()).await, Err(BackupError::Damaged { .. })));
     repository.take_over_ownership(FLEET).await.expect("taken over");
     repository.remove_account(account()).await.expect("removed");
+}
+
+/// Returns the number of the new claim.
+async fn add_claim(repository: &mut BackupRepository, kind: ClaimKind) -> u32 {
+    let number = repository.newest_claim().await.expect("owned").0 + 1;
+    let id = TargetClaimId { number, at: Timestamp(1), random: 7 };
+    assert!(repository.add_claim(TargetClaim { id, kind, is_provisional: false }).await.expect("writable"));
+    number
+}
+
+#[tokio::test]
+async fn readers_ignore_everything_that_a_disowned_copy_wrote() {
+    let fixture = BackupFixture::new().await;
+    let mut original = fixture.open_repository().await;
+    add_claim(&mut original, ClaimKind::Start).await;
+    let real_backup = fixture.put_and_back_up(&original, "real").await.expect("backed up");
+
+    let mut copy = fixture.open_repository().await;
+    let first_claim = add_claim(&mut copy, ClaimKind::Start).await;
+    fixture.put_and_back_up(&copy, "test").await.expect("backed up");
+    let mut restrictions = Restrictions::default();
+    restrictions.impose(Restriction::Suspension, Timestamp(1));
+    copy.update_restrictions(account(), &restrictions, false).await.expect("saved");
+    let purge = [HistoryEvent::Purged(fixture.env.clock.wall_time())];
+    copy.record_events(account(), &purge).await.expect("recorded");
+    assert_eq!(copy.load_restrictions(account(), false).await, Ok(restrictions));
+    assert!(copy.stored_backups().await.purged);
+
+    add_claim(&mut original, ClaimKind::Disown(first_claim)).await;
+    let reader = BackupRepository::open(fixture.target.clone(), &fixture.env).await.expect("opened");
+    let stored = reader.stored_backups().await;
+    assert_eq!((stored.points, stored.purged), (vec![real_backup.clone()], false));
+    assert_eq!(reader.load_restrictions(account(), false).await, Ok(Restrictions::default()));
+    assert!(is_not_owner_error(copy.remove_account(account()).await));
+
+    let next_backup = fixture.put_and_back_up(&original, "later").await.expect("backed up");
+    assert!(next_backup.chain > real_backup.chain);
+    original.record_events(account(), &purge).await.expect("the original can record the same event");
+    assert!(original.history(account()).await.expect("readable").0.contains(&purge[0]));
+}
+
+#[tokio::test]
+async fn old_claims_are_pruned_and_ownership_keeps_its_date() {
+    let fixture = BackupFixture::new().await;
+    let mut repository = fixture.open_repository().await;
+    let since = repository.owned_since(FLEET).await.expect("readable");
+    for _ in 0..CLAIMS_KEPT + 2 {
+        add_claim(&mut repository, ClaimKind::Write).await;
+    }
+
+    assert_eq!(repository.owner_numbers().await.expect("listed").len(), CLAIMS_KEPT);
+    assert_eq!(repository.owned_since(FLEET).await, Ok(since));
 }
