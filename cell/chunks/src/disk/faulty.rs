@@ -69,7 +69,7 @@ struct State {
 
 type Files = BTreeMap<String, Arc<Mutex<FileContent>>>;
 
-#[derive(Default)]
+#[derive(Clone, Default)]
 struct FileContent {
     cache: Vec<u8>,
     medium: Vec<u8>,
@@ -94,6 +94,17 @@ impl FaultyDisk {
         };
 
         Self { state: Arc::new(Mutex::new(state)), generation: 0 }
+    }
+
+    /// Returns an independent disk with the same files, like a snapshot of a volume. Its unsynced sectors are still
+    /// unsynced, and it has no scheduled faults.
+    #[must_use]
+    pub fn deep_clone(&self) -> Self {
+        let state = self.state.lock();
+        let copy = Self::new(state.rng.u64(), state.capacity);
+        let files = state.files.iter().map(|(name, file)| (name.clone(), Arc::new(Mutex::new(file.lock().clone()))));
+        copy.state.lock().files = files.collect();
+        copy
     }
 
     /// Sets the size of the disk, to simulate other programs using more or less of its space.
