@@ -4,6 +4,8 @@
 //! otherwise. A consumer first submits [`FeedCommand::AddConsumer`], then copies the account's rows
 //! ([`super::account_scan`]), and then reads the entries in order. It starts at the entry that [`next_entry_number`]
 //! returns for the first view from which it copied rows.
+//!
+//! An index that was returned to a snapshot reuses entry numbers. A [`witness`] tells the two histories apart.
 
 use super::{
     digest::BucketDigest,
@@ -13,6 +15,7 @@ use super::{
 use crate::format;
 use bulkhead_model::{AccountId, Timestamp};
 use bulkhead_raft_store::{StateReader, StoreError};
+use bulkhead_transfer::{backup::FeedWitness, signing};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
@@ -104,6 +107,23 @@ pub enum FeedPage {
 /// feed.
 pub fn next_entry_number(view: &dyn StateReader, account: AccountId) -> Result<Option<u64>, StoreError> {
     Ok(keys::feeds::feed(account).get(view)?.map(|feed| feed.next_entry))
+}
+
+/// Returns the witness of the account's history before entry `feed_end`, or `None` if the feed lacks the last entry of
+/// that history. To keep it, `consumer` must not acknowledge the last entry that it has read.
+pub fn witness(
+    view: &dyn StateReader,
+    account: AccountId,
+    consumer: &FeedConsumer,
+    feed_end: u64,
+) -> Result<Option<FeedWitness>, StoreError> {
+    if consumer.next_entry == feed_end {
+        return Ok(Some(FeedWitness { feed_end, last_entry_hash: None }));
+    }
+
+    let row = keys::feeds::entry(account, feed_end.saturating_sub(1));
+    let hash = view.get(row.family, &row.key)?.map(|entry| signing::digest(&entry).to_be_bytes());
+    Ok(hash.map(|hash| FeedWitness { feed_end, last_entry_hash: Some(hash) }))
 }
 
 /// Reads an account's feed starting at entry `next_entry`, until the entries add up to `max_bytes`. Returns at least

@@ -60,6 +60,9 @@ pub const PENDING_PAGES_PER_ACCOUNT_MAX: usize = 2 * (bulkhead_transfer::limits:
 /// chunks of one object arrive, which can take hours.
 pub const CHAIN_SCANS_MAX: usize = 64;
 pub const CHAIN_SCAN_IDLE_TIMEOUT: Duration = Duration::from_secs(7 * 24 * 60 * 60);
+/// The most rows that a scan remembers while it computes the digests of a backup. Each takes about 15 bytes of memory.
+/// A chain with more rows is read in several passes.
+pub const COMPARED_ROWS_PER_PASS_MAX: usize = 2_000_000;
 /// Destination buckets in the replication rules of one bucket.
 pub const REPLICATION_DESTINATIONS_MAX: usize = 16;
 /// Replication queues that a cell lists at once. One response has at most [`QUEUED_VERSIONS_PER_CALL`] versions, and

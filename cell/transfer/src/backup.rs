@@ -2,9 +2,9 @@
 //! catalogue, which lists its buckets and current objects. Secrets are encrypted with the backup's key, so that another
 //! fleet can restore them.
 
-use super::{TransferService, error::TransferError, export::TransferPage, secrets::TransferKey};
+use super::{NextPage, TransferService, error::TransferError, export::TransferPage, secrets::TransferKey};
 use bulkhead_cell_index::{
-    account_scan, format,
+    account_scan, feed, format,
     keys::{self, objects},
     record::{BlobId, Layout, Object},
     view::IndexView,
@@ -13,8 +13,8 @@ use bulkhead_cell_ops::{data_keys::object_secret_for_internal_use, encryption::U
 use bulkhead_model::{AccountId, Epoch};
 use bulkhead_transfer::{
     backup::{
-        BackupKey, BackupPage, Catalogue, CatalogueBlob, CatalogueBucket, CatalogueObject, ObjectEncryptionKey,
-        format_blob_id,
+        BackupKey, BackupPage, Catalogue, CatalogueBlob, CatalogueBucket, CatalogueObject, ExportBackup, FeedWitness,
+        ObjectEncryptionKey, format_blob_id,
     },
     call::ImportReceipt,
     ticket::TicketError,
@@ -27,6 +27,20 @@ impl TransferService {
         Self { transfer_key: TransferKey::from_bytes(key.0), ..self.clone() }
     }
 
+    /// Exports a page only if the account still has the history from which the earlier pages were exported.
+    pub(super) async fn export_witnessed_backup_page(
+        &self,
+        account: AccountId,
+        ExportBackup { feed_consumer, position, witness, committed_position, key: _ }: ExportBackup,
+    ) -> Result<(BackupPage, FeedWitness), TransferError> {
+        let backup_service = self.with_backup_key(self.backup_key.clone().ok_or(TicketError::Invalid)?);
+        let next_page =
+            backup_service.export_next_page(account, feed_consumer, (&position, &committed_position), true).await?;
+
+        let new_witness = check_history(&next_page, account, (&position, witness))?;
+        Ok((backup_service.build_backup_page(account, next_page, &position).await?, new_witness))
+    }
+
     pub(super) async fn export_backup_page(
         &self,
         account: AccountId,
@@ -34,23 +48,29 @@ impl TransferService {
         (position, committed_position): (&[u8], &[u8]),
     ) -> Result<BackupPage, TransferError> {
         let backup_service = self.with_backup_key(self.backup_key.clone().ok_or(TicketError::Invalid)?);
-        let mut next_page =
+        let next_page =
             backup_service.export_next_page(account, feed_consumer, (position, committed_position), true).await?;
+        backup_service.build_backup_page(account, next_page, position).await
+    }
+
+    async fn build_backup_page(
+        &self,
+        account: AccountId,
+        mut next_page: NextPage,
+        position: &[u8],
+    ) -> Result<BackupPage, TransferError> {
         let account_key = match next_page.view.account_key(account)? {
             Some(wrapped_key) => Some(self.node.keyring.unwrap_account_key(account, &wrapped_key).await?),
             None => None,
         };
 
-        let catalogue = backup_service.build_catalogue(
-            &next_page.view,
-            account_key.as_ref(),
-            &next_page.exported_page.transfer_page,
-        )?;
+        let catalogue =
+            self.build_catalogue(&next_page.view, account_key.as_ref(), &next_page.exported_page.transfer_page)?;
 
         let inline_bodies = std::mem::take(&mut next_page.exported_page.transfer_page.page.inline_bodies);
         let inline_bodies = inline_bodies.into_iter().map(|(origin, body)| (origin.into(), body)).collect();
         // A backup has signatures of its own, which are added below.
-        let exported = Self { chunk_key: None, ..backup_service }.to_signed_page(&next_page);
+        let exported = Self { chunk_key: None, ..self.clone() }.to_signed_page(&next_page);
         let blobs = next_page.exported_page.blobs;
         let mut shared_blobs = BTreeSet::new();
         for blob in &blobs {
@@ -202,4 +222,24 @@ impl TransferService {
         self.validate_backup_page(&transfer_page).await?;
         Ok(transfer_page)
     }
+}
+
+/// Checks the witness of the position from which `next_page` was exported, and returns the witness of that page.
+fn check_history(
+    next_page: &NextPage,
+    account: AccountId,
+    (position, witness): (&[u8], Option<FeedWitness>),
+) -> Result<FeedWitness, TransferError> {
+    let view = next_page.view.reader();
+    let witness_at = |feed_end| feed::witness(view, account, &next_page.exported_page.feed_consumer, feed_end);
+    let is_same_history = match witness {
+        Some(witness) => witness_at(witness.feed_end)? == Some(witness),
+        None => position.is_empty(),
+    };
+    if !is_same_history {
+        return Err(TransferError::OtherHistory);
+    }
+
+    let feed_end = feed::next_entry_number(view, account)?.ok_or(TransferError::TooFarBehindFeed)?;
+    witness_at(feed_end)?.ok_or(TransferError::TooFarBehindFeed)
 }

@@ -13,7 +13,7 @@ use bulkhead_cell_index::{
     feed::{self, RowChange},
     format,
     keys::{
-        accounts, credentials, queues,
+        self, accounts, credentials, queues,
         row_types::{AccountRowType, CredentialRowType, RowCategory},
         undo,
     },
@@ -50,42 +50,18 @@ pub fn compute_ignoring_rewind(
     account: AccountId,
     cell_key: &CellKey,
 ) -> Result<AccountDigests, TransferError> {
-    let mut hash_sum = HashSum::default();
-    let mut row_count = 0;
-    let mut add_row = |family, key: &[u8], value: &[u8]| {
-        hash_sum.add(digest::hash_unnormalized_row(family, key, value));
-        row_count += 1;
-    };
+    // An account that has never moved has no row for its secret.
+    let secret_row = accounts::secret(account);
+    let mut hash_sum =
+        digest::hash_unnormalized_row(accounts::FAMILY, &secret_row.key, &cell_key.account_secret(view, account)?);
+    let mut row_count = 1;
 
-    add_row(accounts::FAMILY, &accounts::secret(account).key, &cell_key.account_secret(view, account)?);
-    for RowChange { key, value, .. } in
-        account_scan::account_rows(view, account, &[RowCategory::Tenant], &[], usize::MAX)?
-    {
-        let value = value.unwrap_or_default();
-        match AccountRowType::of(&key) {
-            Some(AccountRowType::Secret) => {}
-            Some(AccountRowType::AccountKey) => {
-                add_row(accounts::FAMILY, &key, &format::decode::<AccountKey>(&value)?.id.0)
-            }
-            Some(AccountRowType::Record) => {
-                add_row(
-                    accounts::FAMILY,
-                    &key,
-                    &format::encode(&Account { epoch: UNSERVED_EPOCH, ..format::decode(&value)? }),
-                );
-            }
-            Some(_) | None => add_row(accounts::FAMILY, &key, &value),
-        }
-    }
-
-    for RowChange { key: row_key, value, .. } in account_scan::access_key_rows(view, account)? {
-        let value = value.unwrap_or_default();
-        if CredentialRowType::of(&row_key) == Some(CredentialRowType::Credential) {
-            let secret =
-                cell_key.decrypt_secret(&credentials::parse_access_key(&row_key[1..])?, &format::decode(&value)?);
-            add_row(credentials::FAMILY, &row_key, secret.map_err(|_| TransferError::UndecryptableSecrets)?.as_bytes());
-        } else {
-            add_row(credentials::FAMILY, &row_key, &value);
+    let mut rows = account_scan::account_rows(view, account, &[RowCategory::Tenant], &[], usize::MAX)?;
+    rows.retain(|row| row.key != secret_row.key);
+    for row in rows.into_iter().chain(account_scan::access_key_rows(view, account)?) {
+        if let Some(hash) = hash_account_row(account, &row, cell_key)? {
+            hash_sum.add(hash);
+            row_count += 1;
         }
     }
 
@@ -103,6 +79,38 @@ pub fn compute_ignoring_rewind(
         presence: move_state::load(view, account)?.presence,
         account: Digest { rows: row_count, checksum: hash_sum.0 },
         buckets: account_scan::buckets(view, account)?.into_iter().map(bucket_digest).collect::<Result<_, _>>()?,
+    })
+}
+
+/// Hashes a row of the account itself or of one of its access keys. Returns `None` if the row is deleted, or if the
+/// account's digest does not cover it.
+pub(super) fn hash_account_row(
+    account: AccountId,
+    RowChange { family_index, key, value }: &RowChange,
+    cell_key: &CellKey,
+) -> Result<Option<HashSum>, TransferError> {
+    let Some(value) = value else { return Ok(None) };
+    let family = keys::family_by_index(*family_index)?;
+    let hash = |value: &[u8]| Some(digest::hash_unnormalized_row(family, key, value));
+    if family == credentials::FAMILY {
+        if CredentialRowType::of(key) != Some(CredentialRowType::Credential) {
+            return Ok(hash(value));
+        }
+        let secret = cell_key.decrypt_secret(&credentials::parse_access_key(&key[1..])?, &format::decode(value)?);
+        return Ok(hash(secret.map_err(|_| TransferError::UndecryptableSecrets)?.as_bytes()));
+    }
+
+    Ok(match AccountRowType::of(key) {
+        Some(AccountRowType::Secret) => {
+            let secret = cell_key.decrypt_account_secret(account, &format::decode(value)?);
+            hash(&secret.map_err(|_| TransferError::UndecryptableSecrets)?)
+        }
+        Some(AccountRowType::AccountKey) => hash(&format::decode::<AccountKey>(value)?.id.0),
+        Some(AccountRowType::Record) => {
+            hash(&format::encode(&Account { epoch: UNSERVED_EPOCH, ..format::decode(value)? }))
+        }
+        Some(row_type) if row_type.category() == RowCategory::Usage => None,
+        Some(_) | None => hash(value),
     })
 }
 

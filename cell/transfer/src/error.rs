@@ -20,6 +20,11 @@ pub enum TransferError {
          for a day, or a cell was recovered from an older index"
     )]
     TooFarBehindFeed,
+    #[error(
+        "the earlier backups may be from another history of the account: the data was returned to a snapshot, a copy \
+         of it was backed up, or an earlier release made them"
+    )]
+    OtherHistory,
     #[error("the clock is {0} ms behind the source cell's clock; synchronise the clocks with NTP")]
     ClockBehind(u64),
     #[error("cannot decrypt the account's secrets; check that both cells use the same control plane token")]
@@ -101,6 +106,7 @@ impl From<TransferError> for TransferFailure {
         let is_permanent = match &error {
             TransferError::Failure(failure) => return failure.clone(),
             TransferError::TooFarBehindFeed
+            | TransferError::OtherHistory
             | TransferError::UndecryptableSecrets
             | TransferError::Format(_)
             | TransferError::UndecryptableChunks

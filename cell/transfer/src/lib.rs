@@ -12,6 +12,7 @@
 
 mod activate_outdated;
 mod backup;
+mod backup_comparison;
 #[cfg(test)]
 mod backup_tests;
 mod batch;
@@ -251,6 +252,7 @@ impl TransferService {
             Call::ExportBackupSealed { feed_consumer, position, committed_position, key: _ } => {
                 encode_response(self.export_backup_page(account, feed_consumer, (&position, &committed_position)).await)
             }
+            Call::ExportBackup(request) => encode_response(self.export_witnessed_backup_page(account, request.0).await),
             Call::RestoreSealed { start_epoch, step, page, bodies, lost_blobs, key: _ } => {
                 encode_response(self.restore_page(account, (start_epoch, step), (&page, bodies), &lost_blobs).await)
             }
@@ -422,7 +424,10 @@ impl TransferService {
         let decode_position =
             |bytes: &[u8]| if bytes.is_empty() { Ok(CopyPosition::default()) } else { call::decode(bytes) };
         let from = decode_position(position)?;
-        let committed_feed_entry = decode_position(committed_position)?.feed_position.map(|(entry, _)| entry);
+        // The feed keeps the last entry that a backup has read, because its witness may refer to that entry.
+        let kept_entries = u64::from(self.backup_key.is_some());
+        let committed_feed_entry =
+            decode_position(committed_position)?.feed_position.map(|(entry, _)| entry.saturating_sub(kept_entries));
         let consumer_name = feed_consumer.clone();
         let start_position = from.clone();
         let cell_key = self.node.cell_key.clone();

@@ -28,7 +28,7 @@ const OBJECT_ASSOCIATED_DATA: &[u8] = b"object";
 #[derive(Clone)]
 pub struct TransferKey {
     wrapping_key: Secret,
-    encryption_key: CellKey,
+    pub(super) encryption_key: CellKey,
     /// The key for message authentication codes (MACs). `None` for backups, and for calls that specify no peer cell.
     signing_key: Option<[u8; 32]>,
 }

@@ -17,14 +17,14 @@ use bulkhead_cell_index::{
     view::IndexView,
 };
 use bulkhead_cell_limits::moves::EXPORTED_BLOBS_CACHED;
-use bulkhead_model::{AccountId, CellId, NodeId};
+use bulkhead_model::{AccountId, CellId, NodeId, tagged::Tagged};
 use bulkhead_raft_store::StoreError;
 use bulkhead_service::{
     auth::{self, Token},
     env::Clock,
 };
 use bulkhead_transfer::{
-    backup::ObjectLockCall,
+    backup::{ExportBackup, ObjectLockCall},
     call::{self, Call, TransferFailure},
     copy_deletion::RESTORE_FEED_CONSUMER,
     signing::{ChainKey, ChunkKey},
@@ -187,7 +187,10 @@ impl TransferService {
             self.transfer_key = TransferKey::from_bytes(backup_key(sealed_backup_key)?.0);
         }
 
-        if let Call::ExportBackupSealed { key, .. } | Call::RestoreSealed { key, .. } = call {
+        if let Call::ExportBackup(Tagged(ExportBackup { key, .. }))
+        | Call::ExportBackupSealed { key, .. }
+        | Call::RestoreSealed { key, .. } = call
+        {
             self.backup_key = Some(backup_key(key)?);
         }
         Ok(())

@@ -18,6 +18,7 @@ pub const KINDS: &[TaskKind] = &[
     TaskKind::for_task::<backups::task::VerifyChain>(),
     TaskKind::for_task::<backups::task::ReadBackChain>(),
     TaskKind::for_task::<backups::task::AuthenticateChain>(),
+    TaskKind::for_task::<backups::task::CheckChain>(),
     TaskKind::for_task::<backups::task::RestoreAccount>(),
     TaskKind::for_task::<backups::task::FindLockedObject>(),
     TaskKind::for_task::<backups::task::RestoreObjects>(),

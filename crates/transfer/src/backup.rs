@@ -32,6 +32,35 @@ impl std::fmt::Debug for BackupKey {
     }
 }
 
+/// Identifies the history of an account up to the state from which a page was exported. A position alone does not,
+/// because a cell whose disks were returned to a snapshot, or were copied, uses the same positions for other changes.
+///
+/// It covers the whole change feed, and not only the entries before the position, because a page holds the current
+/// values of its rows. Stored in backups as JSON: the format is frozen.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FeedWitness {
+    /// The number that the feed's next entry would get.
+    pub feed_end: u64,
+    /// The hash of the entry before `feed_end`, which includes its time. `None` if the feed has had no entry since the
+    /// chain started. The chain's name is random, so only this history has its feed consumer.
+    pub last_entry_hash: Option<[u8; 16]>,
+}
+
+/// Requests the next page of a backup.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct ExportBackup {
+    pub feed_consumer: String,
+    /// Empty for the first page of a chain.
+    pub position: Bytes,
+    /// The witness that came with `position`. The cell refuses any later page without it.
+    pub witness: Option<FeedWitness>,
+    /// The change feed retains the entries after this position.
+    pub committed_position: Bytes,
+    /// The key is sealed (encrypted for the cell), so that the caller cannot read it.
+    pub key: SealedBackupKey,
+}
+
 /// The next page of an account's backup, as the cell exports it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BackupPage {

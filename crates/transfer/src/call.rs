@@ -191,8 +191,7 @@ pub enum Call {
     AwaitEndpointUploads {
         epoch: Epoch,
     },
-    /// Exports the next page of a backup. Returns [`crate::backup::BackupPage`]. The change feed retains the entries
-    /// after `committed_position`. The key is sealed (encrypted for the cell), so that the caller cannot read it.
+    /// Like `ExportBackup`, without witnesses. It is sent only by, or to, release 0.1.0.
     ExportBackupSealed {
         feed_consumer: String,
         position: Bytes,
@@ -244,6 +243,9 @@ pub enum Call {
         feed_consumer: String,
         position: Bytes,
     },
+    /// Returns the next [`BackupPage`](crate::backup::BackupPage) of a backup, and its
+    /// [`FeedWitness`](crate::backup::FeedWitness).
+    ExportBackup(bulkhead_model::tagged::Tagged<crate::backup::ExportBackup>),
 }
 
 /// How far a copy is behind its source.

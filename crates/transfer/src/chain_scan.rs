@@ -4,16 +4,19 @@
 //! authenticates each page and their order, and decides what else the worker must send: the selected objects in a
 //! restore, or otherwise a random sample of the chunks. The control plane then asks the node for the result.
 //!
+//! A scan can also compute the digests that a restore of the chain would have, without storing anything. To bound the
+//! node's memory, that can take several *passes* over the pages.
+//!
 //! A scan exists only in the node's memory. If the node fails, the job starts again.
 
 use crate::{
     CellClient,
     backup::{Catalogue, CatalogueObject, RestoreObjectOutcome},
-    call::{Blob, Call, Chunk, ImportReceipt, TransferFailure},
+    call::{AccountDigests, Blob, Call, Chunk, ImportReceipt, TransferFailure},
     limits::{CALL_TIMEOUT, RESTORE_KEYS_MAX, SAMPLED_CHUNKS_MAX},
     signing::{self, ChainKey, PageSignatures, SignedPage},
 };
-use bulkhead_model::{ClaimId, Timestamp};
+use bulkhead_model::{ClaimId, Timestamp, tagged::Tagged};
 use bulkhead_service::env::Rng;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -31,6 +34,19 @@ pub enum ScanCall {
     Finish {
         id: u64,
     },
+    /// Makes the node compare the pages that follow with the digests of the chain's last backup.
+    StartComparison(Tagged<AccountDigests>),
+    /// Follows the oldest page of a comparison. Returns [`PassOutcome`].
+    EndPass,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum PassOutcome {
+    Equal,
+    /// Describes the first difference.
+    Different(String),
+    /// The worker must send all pages again.
+    NeedsAnotherPass,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -156,6 +172,7 @@ struct RestorableObject {
 /// A node's record of one scan.
 pub struct ChainScan {
     key: ChainKey,
+    end_position: Vec<u8>,
     /// The position at which the next page must end. `None` after the oldest page.
     next_position: Option<Vec<u8>>,
     selector: Option<ObjectSelector>,
@@ -171,13 +188,21 @@ impl ChainScan {
     pub fn new(key: ChainKey, terms: ScanTerms) -> Self {
         Self {
             key,
-            next_position: Some(terms.end_position),
+            next_position: Some(terms.end_position.clone()),
+            end_position: terms.end_position,
             selector: terms.restore.map(|(filter, _)| ObjectSelector::new(filter)),
             restorable_objects: BTreeMap::new(),
             result: ScanResult::default(),
             chunk_count: 0,
             sampled_chunks: Vec::new(),
         }
+    }
+
+    /// Expects the newest page again, and draws a new sample.
+    pub fn start_next_pass(&mut self) {
+        self.next_position = Some(self.end_position.clone());
+        self.chunk_count = 0;
+        self.sampled_chunks.clear();
     }
 
     /// # Errors

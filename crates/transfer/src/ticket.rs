@@ -8,7 +8,7 @@
 //! a change feed, or declares data lost.
 
 use crate::{
-    backup::{BackupKey, ObjectLockCall},
+    backup::{BackupKey, ExportBackup, ObjectLockCall},
     call::{self, Call, TransferFailure},
     chain_scan::ScanCall,
     damage::DamageCall,
@@ -17,7 +17,7 @@ use crate::{
     undo::UndoCall,
     unsent_writes,
 };
-use bulkhead_model::{AccountId, CellId, Epoch, NodeId, Timestamp};
+use bulkhead_model::{AccountId, CellId, Epoch, NodeId, Timestamp, tagged::Tagged};
 use bulkhead_service::{auth::Token, env::Rng};
 use http::{HeaderMap, HeaderValue, header::AUTHORIZATION};
 use ring::{
@@ -117,7 +117,8 @@ impl TicketGrant {
             Call::GetLag { .. } | Call::Undo(UndoCall::Export { .. }) => is_export,
             Call::Undo(UndoCall::Status) => is_export || is_import,
             Call::WriteAndReadCanary(_) => is_import,
-            Call::ExportBackupSealed { feed_consumer, .. } => {
+            Call::ExportBackupSealed { feed_consumer, .. }
+            | Call::ExportBackup(Tagged(ExportBackup { feed_consumer, .. })) => {
                 matches!(self, Self::Backup { feed_consumer: granted_consumer } if granted_consumer == feed_consumer)
             }
             Call::RestoreSealed { start_epoch, .. } | Call::RestoreSigned { start_epoch, .. } => {
@@ -196,6 +197,7 @@ impl TicketGrant {
                     Self::AuthenticateBackup | Self::RestoreObjects { .. } | Self::RestoreLockedObjects { .. }
                 )
             }
+            ScanCall::StartComparison(_) | ScanCall::EndPass => *self == Self::AuthenticateBackup,
             ScanCall::Finish { .. } => false,
         }
     }

@@ -30,9 +30,9 @@ use bulkhead_transfer::{
 };
 use bytes::Bytes;
 
-const SECRETS_KEY: BackupKey = BackupKey([9; 32]);
+pub(super) const SECRETS_KEY: BackupKey = BackupKey([9; 32]);
 
-fn sealed_key() -> SealedBackupKey {
+pub(super) fn sealed_key() -> SealedBackupKey {
     ticket_key().seal_backup_key(&Rng::from_seed(1), account(1), &SECRETS_KEY)
 }
 
@@ -48,7 +48,7 @@ impl TestCell {
         self.client_with_claims(TicketClaims { terms, ..ticket_claims(1, grant) }).await
     }
 
-    async fn chain_client(&self, grant: TicketGrant, purpose: ChainPurpose) -> CellClient {
+    pub(super) async fn chain_client(&self, grant: TicketGrant, purpose: ChainPurpose) -> CellClient {
         self.client_with_terms(grant, JobTerms::SignedChain { secrets_key: SECRETS_KEY, purpose }).await
     }
 

@@ -4,6 +4,7 @@
 mod batches;
 mod discards;
 mod dishonest_workers;
+mod histories;
 mod import_series;
 mod objects;
 mod pages;

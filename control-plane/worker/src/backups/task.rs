@@ -129,7 +129,8 @@ impl Task for VerifyChain {
     }
 }
 
-/// Like [`VerifyChain`], but also reads the chunks of a chain that was verified before.
+/// Like [`VerifyChain`], but also reads the chunks of a chain that was verified before. A drill uses it for a chain
+/// that is not signed.
 #[derive(Clone, Serialize, Deserialize)]
 pub struct ReadBackChain(pub ChainHandle);
 
@@ -161,6 +162,25 @@ impl Task for AuthenticateChain {
             let [cell_client] = task_context.cell_clients()?;
             let (repository, chain) = self.0.open(&task_context.env).await.map_err(to_declined_error)?;
             let result = chain.authenticate_in_cell(&repository, cell_client).await;
+            Ok(Report { state: (), result, missing_files: repository.missing_files() })
+        })
+    }
+}
+
+/// Sends all of a signed chain to a cell, which checks it as in a restore but stores nothing.
+#[derive(Clone, Serialize, Deserialize)]
+pub struct CheckChain(pub ChainHandle);
+
+impl Task for CheckChain {
+    const KIND: &'static str = "check-backup";
+    const RUNS_WITHOUT_LEADER: bool = false;
+    type Report = Report<()>;
+
+    fn run(self, task_context: TaskContext<Self::Report>) -> TaskFuture<()> {
+        Box::pin(async move {
+            let [cell_client] = task_context.cell_clients()?;
+            let (repository, chain) = self.0.open(&task_context.env).await.map_err(to_declined_error)?;
+            let result = chain.check_like_restore(&repository, cell_client).await;
             Ok(Report { state: (), result, missing_files: repository.missing_files() })
         })
     }

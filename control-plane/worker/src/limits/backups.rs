@@ -55,6 +55,9 @@ pub const BACKUP_SETTING_DAYS_MAX: u32 = 3_650;
 /// The maximum number of damaged, and therefore skipped, chunks that an index file lists. Once a chain with a completed
 /// backup has this many, the next backup is a full backup.
 pub const SKIPPED_CHUNKS_MAX: usize = 4_096;
+/// The number of objects above which the verification before pruning relies on a chain's witnesses, instead of
+/// comparing its checksums. A cell would need many passes over the pages of such a chain.
+pub const COMPARED_OBJECTS_MAX: u64 = 10_000_000;
 
 /// The number of restrictions files that a chain keeps in a target without object lock. Only the last one is needed,
 /// unless it is damaged.

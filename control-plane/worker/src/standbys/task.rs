@@ -71,6 +71,8 @@ impl Task for UpdateStandby {
                     Ok(None) => {}
                     Ok(Some(mismatch)) => return Ok(mismatch),
                     Err(CopyRoundError::Retry(reason)) => {
+                        // The account's cell may return from a snapshot, and use the standby's position for other changes.
+                        updater.digests_matched_at = None;
                         (task_context.report_progress)(StandbyReport::Stalled(reason));
                         tokio::time::sleep(COPY_RETRY_PAUSE).await;
                     }
@@ -89,7 +91,7 @@ struct StandbyUpdater<'a> {
     started_at: Instant,
     /// The last known status of the copy. `None` at first, and after a failure.
     status: Option<AccountStatus>,
-    /// When the digests were last equal.
+    /// When the digests were last equal. `None` at first, and after a failure.
     digests_matched_at: Option<Instant>,
     pause: Duration,
 }

@@ -117,6 +117,7 @@ fn carries_data(call: &Call) -> bool {
             | Call::ReadChunk { .. }
             | Call::ReadFlattened { .. }
             | Call::WriteChunk { .. }
+            | Call::ExportBackup(_)
             | Call::ExportBackupSealed { .. }
             | Call::RestoreSealed { .. }
             | Call::RestoreSigned { .. }

@@ -18,7 +18,7 @@ use bulkhead_worker::{
         repository::{
             BackupError, BackupRepository, Chain, ChainHandle, SecretsKey, backup::BackupSource, writer::AccountInfo,
         },
-        task::{AuthenticateChain, Report, WriteBackup},
+        task::{AuthenticateChain, CheckChain, ReadBackChain, Report, WriteBackup},
     },
     task::Task,
 };
@@ -95,13 +95,37 @@ pub(super) async fn verify_chain<T: Task<Report = Report<()>>>(
     // on a worker that can read the chain.
     let grant = TicketGrant::Backup { feed_consumer: backup::feed_consumer_name(&chain.name) };
     let access = cell_access(cell_client, grant, repository.job_terms(&handle, ChainPurpose::Read)?);
-    run_check(repository, cx.transfer_dispatcher.create_job(account, vec![access], build_task(handle.clone()))).await?;
+    run_check(repository, cx.transfer_dispatcher.create_job(account, vec![access], build_task(handle))).await?;
+    scan_chain(cx, (repository, chain), (cell_client, regions), AuthenticateChain).await
+}
 
+/// Checks a chain as a restore would, but stores nothing. A chain without signatures, which only builds before 0.1.0
+/// started, is only read back.
+pub(super) async fn check_without_restore(
+    cx: &Context,
+    (repository, chain): (&BackupRepository, &Chain),
+    (cell_client, regions): (&CellClient, &[String]),
+) -> Result<(), BackupError> {
+    if chain.is_signed() {
+        return scan_chain(cx, (repository, chain), (cell_client, regions), CheckChain).await;
+    }
+    verify_chain(cx, (repository, chain), (cell_client, regions), ReadBackChain).await
+}
+
+/// Runs a task that sends a chain to the cell in a scan, if the chain is signed.
+async fn scan_chain<T: Task<Report = Report<()>>>(
+    cx: &Context,
+    (repository, chain): (&BackupRepository, &Chain),
+    (cell_client, regions): (&CellClient, &[String]),
+    build_task: impl FnOnce(ChainHandle) -> T,
+) -> Result<(), BackupError> {
+    let account = cell_client.account;
+    let handle = repository.chain_handle(chain);
     let Some(scan) = chain.scan_terms(None, &cx.env.rng) else { return Ok(()) };
     let scan_id = scan.id;
     let terms = repository.job_terms(&handle, ChainPurpose::Scan(scan))?;
     let access = cell_access(cell_client, TicketGrant::AuthenticateBackup, terms);
-    let mut job = cx.transfer_dispatcher.create_job(account, vec![access], AuthenticateChain(handle));
+    let mut job = cx.transfer_dispatcher.create_job(account, vec![access], build_task(handle));
     // Only a trusted reader also proves that the data came from the target, and not from a worker's own copy.
     if cx.transfer_dispatcher.may_read_data(regions) {
         job = job.require_built_in_worker();

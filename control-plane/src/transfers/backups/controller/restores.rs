@@ -56,7 +56,7 @@ use bulkhead_worker::{
             BackupError, BackupRepository, Chain, IndexFileSummary,
             reader::{DamagedBlobs, ObjectSelection, record_skipped},
         },
-        task::{ReadBackChain, Report, RestoreAccount, RestoreLockedObjects, RestoreObjects, RestoreState},
+        task::{Report, RestoreAccount, RestoreLockedObjects, RestoreObjects, RestoreState},
     },
     limits::backups::RESTORE_RETRY_PAUSE,
     task::Task,
@@ -306,7 +306,7 @@ async fn restore_from_backup(
     Ok((chain, result?))
 }
 
-/// Reads and decrypts every page and chunk of a backup, without restoring it.
+/// Checks every page and chunk of a backup, and its digests, without restoring it.
 async fn read_back(
     cx: &Context,
     (repository, chain): (&BackupRepository, &Chain),
@@ -315,7 +315,7 @@ async fn read_back(
     outcome: &mut RestoreOutcome,
 ) -> Result<(), BackupError> {
     let regions = chain.index_file_summaries.last().map_or(&[][..], |(summary, _)| &summary.regions);
-    jobs::verify_chain(cx, (repository, chain), (cell_client, regions), ReadBackChain).boxed().await?;
+    jobs::check_without_restore(cx, (repository, chain), (cell_client, regions)).boxed().await?;
 
     outcome.objects = restore.backup_point.objects;
     outcome.bytes = restore.backup_point.bytes;

@@ -15,7 +15,7 @@ use bulkhead_api::BackupPoint;
 use bulkhead_model::{AccountId, CellId, Epoch, Timestamp};
 use bulkhead_service::cipher::{ENCRYPTION_OVERHEAD_BYTES, RecordCipher};
 use bulkhead_transfer::{
-    backup::Catalogue,
+    backup::{Catalogue, FeedWitness},
     call::{AccountDigests, Blob, Chunk},
     signing::{PageSignatures, SignedPage},
 };
@@ -34,6 +34,10 @@ pub struct IndexFileSummary {
     /// The cursor from which the cell continues to export the account after this file's last page, in hex.
     #[serde(rename = "position")]
     pub export_position: String,
+    /// Identifies the history to which `export_position` belongs. Release 0.1.0 did not write it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(rename = "witness")]
+    pub feed_witness: Option<FeedWitness>,
     #[serde(rename = "packs")]
     pub pack_files: Vec<PackFile>,
     /// The encrypted size in bytes of each page in this index file.

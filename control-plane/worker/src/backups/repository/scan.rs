@@ -1,13 +1,19 @@
 //! The worker's part in a [scan](bulkhead_transfer::chain_scan), in which a cell checks a signed chain.
 
-use super::{BackupError, BackupRepository, Chain, chain::MetadataPage, signatures};
-use bulkhead_model::Timestamp;
+use super::{
+    BackupError, BackupRepository, Chain,
+    chain::{BackupPointRecord, MetadataPage},
+    signatures,
+};
+use crate::limits::backups::COMPARED_OBJECTS_MAX;
+use bulkhead_model::{Timestamp, tagged::Tagged};
 use bulkhead_service::env::Rng;
 use bulkhead_transfer::{
     CellClient,
-    call::{Call, TransferFailure},
-    chain_scan::{self, ObjectFilter, SampledChunk, ScanCall, ScanResponse, ScanTerms, ScannedPage},
+    call::{AccountDigests, Call, Chunk},
+    chain_scan::{self, ObjectFilter, PassOutcome, SampledChunk, ScanCall, ScanResponse, ScanTerms, ScannedPage},
 };
+use serde::de::DeserializeOwned;
 use std::ops::Range;
 
 /// Sends the pages of a chain to the node that has the scan, from the newest to the oldest.
@@ -45,8 +51,32 @@ impl<'c> ScanClient<'c> {
         if self.next_position.is_empty() { Ok(()) } else { Err(signatures::altered_error(&self.chain.path)) }
     }
 
+    /// Fails unless the chunk has the cell's signature.
+    pub async fn send_chunk(&self, location: SampledChunk, chunk: Chunk) -> Result<(), BackupError> {
+        self.send(ScanCall::Chunk(location, chunk)).await.map(drop)
+    }
+
+    /// Returns true if the digests are equal, and false if the cell needs all pages again.
+    async fn end_pass(&mut self) -> Result<bool, BackupError> {
+        match self.call(ScanCall::EndPass).await? {
+            PassOutcome::Equal => Ok(true),
+            PassOutcome::NeedsAnotherPass => {
+                self.next_position = self.chain.end_position();
+                Ok(false)
+            }
+            PassOutcome::Different(difference) => Err(BackupError::Damaged {
+                file: self.chain.path.clone(),
+                reason: format!("damaged and cannot be restored: {difference}"),
+            }),
+        }
+    }
+
+    async fn call<A: DeserializeOwned>(&self, call: ScanCall) -> Result<A, BackupError> {
+        self.node_client.call_current_node(&Call::Scan(call)).await.map_err(crate::upgrade::scan_error)
+    }
+
     async fn send(&self, call: ScanCall) -> Result<Vec<SampledChunk>, BackupError> {
-        match self.node_client.call_current_node(&Call::Scan(call)).await.map_err(TransferFailure::from)? {
+        match self.call(call).await? {
             ScanResponse::Authentic(wanted_chunks) => Ok(wanted_chunks),
             ScanResponse::Altered => Err(signatures::altered_error(&self.chain.path)),
         }
@@ -59,7 +89,7 @@ impl Chain {
         self.is_signed().then(|| ScanTerms { id: rng.u64(), end_position: self.end_position(), restore })
     }
 
-    pub(super) fn is_signed(&self) -> bool {
+    pub fn is_signed(&self) -> bool {
         signatures::is_signed(&self.name)
     }
 
@@ -82,24 +112,63 @@ impl Chain {
     }
 
     /// Lets the cell check that the pages up to the last backup are authentic and complete, and so is a random sample
-    /// of their chunks.
+    /// of their chunks. Also compares the pages with the backup's digests, unless the chain is very large and its
+    /// witnesses show that it has a single history.
     pub async fn authenticate_in_cell(
         &self,
         repository: &BackupRepository,
         cell_client: &CellClient,
     ) -> Result<(), BackupError> {
+        let point = self.last_backup_point()?;
+        let has_witnesses = self.index_file_summaries.iter().all(|(summary, _)| summary.feed_witness.is_some());
+        let digests = (point.objects <= COMPARED_OBJECTS_MAX || !has_witnesses).then_some(&point.digests);
+        self.scan(repository, cell_client, digests).await.map(drop)
+    }
+
+    /// Lets the cell check what it would check in a restore: the signatures of all pages and chunks, and the digests.
+    pub async fn check_like_restore(
+        &self,
+        repository: &BackupRepository,
+        cell_client: &CellClient,
+    ) -> Result<(), BackupError> {
+        self.check_complete(repository).await?;
+        let scan = self.scan(repository, cell_client, Some(&self.last_backup_point()?.digests)).await?;
+        self.verify_chunks(repository, Some(&scan)).await
+    }
+
+    fn last_backup_point(&self) -> Result<&BackupPointRecord, BackupError> {
+        let point = self.index_file_summaries.iter().rev().find_map(|(summary, _)| summary.backup_point.as_ref());
+        point.ok_or_else(|| BackupError::Damaged { file: self.path.clone(), reason: "incomplete".into() })
+    }
+
+    /// Sends the pages, and the chunks that the cell samples. The cell compares the pages with `digests`, if given.
+    async fn scan(
+        &self,
+        repository: &BackupRepository,
+        cell_client: &CellClient,
+        digests: Option<&AccountDigests>,
+    ) -> Result<ScanClient<'_>, BackupError> {
         let mut scan = ScanClient::start(self, cell_client, &repository.env.rng).await?;
-        let mut wanted_chunks = Vec::new();
-        for (number, location) in self.pages_newest_first() {
-            wanted_chunks = scan.send_page(&self.read_page(repository, number, location).await?).await?;
+        if let Some(digests) = digests {
+            scan.call::<()>(ScanCall::StartComparison(Tagged(digests.clone()))).await?;
         }
-        scan.check_complete()?;
+
+        let mut wanted_chunks = Vec::new();
+        loop {
+            for (number, location) in self.pages_newest_first() {
+                wanted_chunks = scan.send_page(&self.read_page(repository, number, location).await?).await?;
+            }
+            scan.check_complete()?;
+            if digests.is_none() || scan.end_pass().await? {
+                break;
+            }
+        }
 
         let pack_files: Vec<_> = self.pack_files().collect();
         for wanted in wanted_chunks {
             let chunk = self.read_chunk(repository, &pack_files, wanted.blob_and_offset, wanted.index_and_len).await?;
-            scan.send(ScanCall::Chunk(wanted, chunk)).await?;
+            scan.send_chunk(wanted, chunk).await?;
         }
-        Ok(())
+        Ok(scan)
     }
 }

@@ -7,9 +7,10 @@
 use super::{
     BackupError, BackupRepository, Chain, ChainMarker,
     chain::{damaged_error, read_range},
+    scan::ScanClient,
 };
 use crate::limits::backups::CONCURRENT_INDEX_FILE_READS;
-use bulkhead_transfer::call::Blob;
+use bulkhead_transfer::{call::Blob, chain_scan::SampledChunk};
 use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _, stream};
 
 impl Chain {
@@ -47,7 +48,7 @@ impl Chain {
         self.verify_pages_and_pack_file_lengths(repository).await?;
         // Verify the chunks only once, because reading them is expensive. If Object Lock or missing permissions prevent
         // the removal of older chains, this function is called again every day.
-        if self.has_marker(ChainMarker::Verified) { Ok(()) } else { self.verify_chunks(repository).await }
+        if self.has_marker(ChainMarker::Verified) { Ok(()) } else { self.verify_chunks(repository, None).await }
     }
 
     /// Like [`Chain::verify`], but always reads the chunks.
@@ -56,7 +57,7 @@ impl Chain {
     /// Returns [`BackupError::Damaged`] if a page or chunk cannot be read.
     pub async fn verify_completely(&self, repository: &BackupRepository) -> Result<(), BackupError> {
         self.verify_pages_and_pack_file_lengths(repository).await?;
-        self.verify_chunks(repository).await
+        self.verify_chunks(repository, None).await
     }
 
     /// Decrypts and thereby checks every page of every index file, and checks that no pack file is missing or too
@@ -75,9 +76,13 @@ impl Chain {
         stream::iter(checks).buffered(CONCURRENT_INDEX_FILE_READS).try_collect().await
     }
 
-    /// Decrypts and thereby checks every chunk that a page refers to.
-    async fn verify_chunks(&self, repository: &BackupRepository) -> Result<(), BackupError> {
-        let pack_files = self.pack_files().collect::<Vec<_>>();
+    /// Decrypts and thereby checks every chunk that a page refers to. The cell of `scan` also checks their signatures.
+    pub(super) async fn verify_chunks(
+        &self,
+        repository: &BackupRepository,
+        scan: Option<&ScanClient<'_>>,
+    ) -> Result<(), BackupError> {
+        let pack_files = &self.pack_files().collect::<Vec<_>>();
         let mut max_verified_offset = None;
         for (page_number, location) in (1..).zip(self.page_locations()) {
             let mut blobs = self.read_page(repository, page_number, location).await?.header.blobs;
@@ -89,12 +94,13 @@ impl Chain {
             let concurrency = Blob::chunk_concurrency(&blobs.iter().map(|(blob, _)| *blob).collect::<Vec<_>>());
             let mut reads = Vec::new();
             for (blob, offset) in blobs {
-                for chunk in blob.chunks() {
-                    reads.push(
-                        self.read_chunk(repository, &pack_files, (blob, offset), chunk)
-                            .map(|read| read.map(drop))
-                            .boxed(),
-                    );
+                for index_and_len in blob.chunks() {
+                    let read = async move {
+                        let chunk = self.read_chunk(repository, pack_files, (blob, offset), index_and_len).await?;
+                        let Some(scan) = scan else { return Ok(()) };
+                        scan.send_chunk(SampledChunk { blob_and_offset: (blob, offset), index_and_len }, chunk).await
+                    };
+                    reads.push(read.boxed());
                 }
             }
 

@@ -19,7 +19,7 @@ use bulkhead_model::{CellId, Epoch, Timestamp};
 use bulkhead_service::fail_point::FailPoint;
 use bulkhead_transfer::{
     CellClient, Throttle,
-    backup::{self, BackupPage},
+    backup::{self, BackupPage, ExportBackup, FeedWitness},
     call::{Blob, Call, Chunk, TransferFailure},
     signing,
 };
@@ -145,6 +145,8 @@ struct Writer<'w> {
     /// which may not be in an index file yet.
     committed_position: Bytes,
     position: Bytes,
+    /// Identifies the history from which all pages so far were exported. The cell refuses to continue in another one.
+    feed_witness: Option<FeedWitness>,
     /// The number of pages in the chain so far.
     page_count: usize,
     /// The contents of the pack file that is being filled. `pack_offset` is its offset in the chain's pack files, taken
@@ -173,6 +175,7 @@ impl<'w> Writer<'w> {
                 .collect(),
             committed_position: position.clone(),
             position,
+            feed_witness: chain.index_file_summaries.last().and_then(|(summary, _)| summary.feed_witness),
             page_count: chain.index_file_summaries.iter().map(|(summary, _)| summary.page_sizes.len()).sum(),
             pack: Vec::new(),
             pack_offset: offset,
@@ -194,6 +197,7 @@ impl<'w> Writer<'w> {
             epoch: *epoch,
             regions,
             export_position: position,
+            feed_witness: None,
             pack_files: Vec::new(),
             page_sizes: Vec::new(),
             blobs: Vec::new(),
@@ -221,7 +225,8 @@ impl<'w> Writer<'w> {
                 .min(wall_started_at.plus(page_started_at - started_at))
                 .max(self.source.account.read_at);
             let pack_count_before = self.summary.pack_files.len();
-            let mut page = self.next_page().await?;
+            let (mut page, feed_witness) = self.next_page().await?;
+            self.feed_witness = feed_witness;
             let digests = page.digests.take();
             let signature =
                 page.backup_signature.map(|mac| BackupSignature { read_at: self.source.account.read_at, mac });
@@ -271,15 +276,16 @@ impl<'w> Writer<'w> {
         }
     }
 
-    /// Fetches the next page from the cell. Fails if the cell no longer retains the change feed for this chain.
-    async fn next_page(&self) -> Result<BackupPage, TransferFailure> {
+    /// Fetches the next page from the cell. Fails if the cell no longer retains the change feed for this chain, or
+    /// has another history.
+    async fn next_page(&self) -> Result<(BackupPage, Option<FeedWitness>), TransferFailure> {
         let feed_consumer = backup::feed_consumer_name(&self.chain.name);
         let position = self.position.clone();
         let committed_position = self.committed_position.clone();
         let SecretsKey::Sealed(key) = self.source.secrets_key.clone();
-        let call = Call::ExportBackupSealed { feed_consumer, position, committed_position, key };
+        let request = ExportBackup { feed_consumer, position, witness: self.feed_witness, committed_position, key };
 
-        self.source.cell_client.call(&call).await
+        crate::upgrade::export_backup_page(self.source.cell_client, request).await
     }
 
     /// Stores a page with its chunks. The inner error means that a chunk could not be read, possibly because its object
@@ -410,7 +416,13 @@ impl<'w> Writer<'w> {
         self.check_still_active().await?;
         let summary = std::mem::replace(&mut self.summary, Self::empty_summary(self.source));
         let export_position = hex::encode(&self.position);
-        let summary = IndexFileSummary { export_position, backup_point, claim: self.repository.claim, ..summary };
+        let summary = IndexFileSummary {
+            export_position,
+            feed_witness: self.feed_witness,
+            backup_point,
+            claim: self.repository.claim,
+            ..summary
+        };
         let number = u32::try_from(self.chain.index_file_summaries.len()).unwrap_or(u32::MAX);
         let mut encrypted_summary = Vec::new();
         let plaintext = serde_json::to_vec(&summary).expect("plain data");

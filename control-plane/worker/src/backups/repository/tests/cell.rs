@@ -6,15 +6,16 @@ use bulkhead_service::env::Rng;
 use bulkhead_transfer::{
     AccountPresence,
     backup::{
-        BackupPage, Catalogue, CatalogueBlob, CatalogueBucket, CatalogueObject, ObjectEncryptionKey, RestoreObject,
-        RestoreObjectOutcome, format_blob_id, parse_blob_id,
+        BackupPage, Catalogue, CatalogueBlob, CatalogueBucket, CatalogueObject, FeedWitness, ObjectEncryptionKey,
+        RestoreObject, RestoreObjectOutcome, format_blob_id, parse_blob_id,
     },
     call::{
         self, AccountDigests, AccountStatus, Blob, Call, Chunk, Digest, ExportedPage, ImportReceipt, TransferFailure,
     },
-    chain_scan::{ChainScan, ScanCall},
+    chain_scan::{ChainScan, PassOutcome, ScanCall},
     damage::DamageCall,
-    signing::ChainKey,
+    response::{self, FailureWithCode},
+    signing::{self, ChainKey},
     terms::{ChainPurpose, JobTerms},
 };
 use bytes::Bytes;
@@ -48,6 +49,12 @@ pub struct FakeCell {
     pub alter_page: Option<fn(&mut BackupPage)>,
     pub alters_chunks: bool,
     pub scan: Option<ChainScan>,
+    /// The responses to the next passes of a comparison, last first. After them, the digests are equal.
+    pub pass_outcomes: Vec<PassOutcome>,
+    /// The number of chunks that scans have sent.
+    pub scanned_chunks: usize,
+    /// Whether the cell runs release 0.1.0.
+    pub lacks_witnesses: bool,
 }
 
 pub fn blob_content(blob: u64) -> Bytes {
@@ -71,13 +78,18 @@ async fn handle(State(cell): State<Arc<Mutex<FakeCell>>>, body: Bytes) -> Bytes 
     let call: Call = call::decode(&body).expect("a call");
     if let Some(failure) = cell.next_failure.take() {
         call::encode(&Err::<(), _>(failure))
-    } else if let Call::ExportBackupSealed { position, feed_consumer, .. } = call {
-        let page = cell.sign(cell.export_page(position.first().copied().unwrap_or(0)), &position);
-        let page = (feed_consumer == cell.feed_consumer).then_some(page);
-        if let Some(hook) = cell.after_page_hook.take() {
-            hook(&mut cell);
+    } else if let Call::ExportBackup(request) = call {
+        if cell.lacks_witnesses {
+            return response::encode::<()>(Err(FailureWithCode::unknown_call()));
         }
-        call::encode(&page.ok_or(TransferFailure::Permanent("too far behind".into())))
+        let request = request.0;
+        if request.witness.map_or(!request.position.is_empty(), |witness| witness != cell.witness(witness.feed_end)) {
+            return call::encode(&Err::<(), _>(TransferFailure::Permanent("another history".into())));
+        }
+        let witness = cell.witness(cell.keys.len() as u64);
+        call::encode(&cell.export(&request.feed_consumer, &request.position).map(|page| (page, witness)))
+    } else if let Call::ExportBackupSealed { position, feed_consumer, .. } = call {
+        call::encode(&cell.export(&feed_consumer, &position))
     } else if let Call::AddPermanentFeedConsumer { feed_consumer } = call {
         cell.feed_consumer = feed_consumer;
         ok_response(())
@@ -92,12 +104,7 @@ async fn handle(State(cell): State<Arc<Mutex<FakeCell>>>, body: Bytes) -> Bytes 
         let signature = cell.chain_key().map_or(0, |(key, _)| key.chunk_key().signature((blob, 0), &chunk));
         ok_response((if cell.alters_chunks { Chunk::new(blob_content(99)) } else { chunk }, signature))
     } else if let Call::Scan(call) = call {
-        let scan = cell.scan.as_mut().expect("a scan");
-        match call {
-            ScanCall::Start | ScanCall::Finish { .. } => ok_response(()),
-            ScanCall::Page(page) => call::encode(&scan.add_page(*page, &Rng::from_seed(1))),
-            ScanCall::Chunk(sampled, chunk) => ok_response(scan.add_chunk(sampled, &chunk)),
-        }
+        cell.handle_scan_call(call)
     } else if let Call::RestoreObject(request) = call {
         ok_response(restore(&request))
     } else if let Call::WriteChunk { import_id, chunk, .. } = call {
@@ -132,6 +139,39 @@ fn restore(request: &RestoreObject) -> RestoreObjectOutcome {
 }
 
 impl FakeCell {
+    fn witness(&self, feed_end: u64) -> FeedWitness {
+        let keys = self.keys.get(..usize::try_from(feed_end).expect("few objects"));
+        FeedWitness { feed_end, last_entry_hash: keys.map(|keys| signing::digest(&keys).to_be_bytes()) }
+    }
+
+    fn export(&mut self, feed_consumer: &str, position: &[u8]) -> Result<BackupPage, TransferFailure> {
+        let page = self.sign(self.export_page(position.first().copied().unwrap_or(0)), position);
+        let page = (feed_consumer == self.feed_consumer).then_some(page);
+        if let Some(hook) = self.after_page_hook.take() {
+            hook(self);
+        }
+        page.ok_or(TransferFailure::Permanent("too far behind".into()))
+    }
+
+    fn handle_scan_call(&mut self, call: ScanCall) -> Bytes {
+        let scan = self.scan.as_mut().expect("a scan");
+        match call {
+            ScanCall::Start | ScanCall::StartComparison(_) | ScanCall::Finish { .. } => ok_response(()),
+            ScanCall::Page(page) => call::encode(&scan.add_page(*page, &Rng::from_seed(1))),
+            ScanCall::Chunk(sampled, chunk) => {
+                self.scanned_chunks += 1;
+                ok_response(scan.add_chunk(sampled, &chunk))
+            }
+            ScanCall::EndPass => {
+                let outcome = self.pass_outcomes.pop().unwrap_or(PassOutcome::Equal);
+                if outcome == PassOutcome::NeedsAnotherPass {
+                    scan.start_next_pass();
+                }
+                ok_response(outcome)
+            }
+        }
+    }
+
     /// Returns the key of a signed chain, and the digest of the account's record.
     fn chain_key(&self) -> Option<(ChainKey, u128)> {
         let Some(JobTerms::SignedChain { secrets_key, purpose: ChainPurpose::Write { account_digest } }) = &self.terms

@@ -3,6 +3,7 @@
 mod bucket;
 mod cell;
 mod chains;
+mod feed_histories;
 mod history;
 mod owner;
 mod repair;

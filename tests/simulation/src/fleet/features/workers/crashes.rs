@@ -59,7 +59,7 @@ pub async fn crash_during_standby_sync_and_replication(fleet: &Fleet, step: Step
 pub async fn crash_during_backups_and_restores(fleet: &Fleet) {
     let id = fleet.account_id(ACCOUNT);
     let bucket = objects::unversioned_bucket(ACCOUNT);
-    crash_at_each_call_kind(fleet, &["ExportBackupSealed", "ReadChunk"], async || {
+    crash_at_each_call_kind(fleet, &["ExportBackup", "ReadChunk"], async || {
         write_version(fleet).await;
         run_and_wait(fleet, "backup", format!("backup start {id}")).await;
     })

@@ -279,7 +279,7 @@ pub async fn remove_standby(fleet: &Fleet, cell: CellNumber) {
 /// account's data. Returns the worker.
 pub async fn start_backup_and_cut_off_worker(fleet: &Fleet, hosts: Vec<HostId>) -> HostId {
     let id = fleet.account_id(ACCOUNT);
-    let first_page_signal = fleet.transfer_observer.watch_calls(id, |call| call.name == "ExportBackupSealed");
+    let first_page_signal = fleet.transfer_observer.watch_calls(id, |call| call.name == "ExportBackup");
     let (_, worker) =
         join(fleet.run_cli_and_record("begin-backup", ACCOUNT, format!("backup start {id} --wait 0")), async {
             let worker = first_page_signal.await.expect("the watcher stays registered until a call matches");
