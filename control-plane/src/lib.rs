@@ -46,6 +46,7 @@ pub mod transfers;
 mod upgrade;
 
 pub use bulkhead_s3_client as s3;
+pub use bulkhead_worker::backups::repository as backup_repository;
 
 #[cfg(test)]
 mod testing;

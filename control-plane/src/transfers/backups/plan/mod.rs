@@ -158,10 +158,10 @@ fn check_root_account_absent(cx: &Context, restored_name: Option<&str>) -> Resul
     })?;
 
     if has_root_account {
-        return Err(HttpError::conflict(format!(
-            "this server has its own root account; if it has no data that you need, run `bulkhead account delete \
-             {ROOT_ACCOUNT_NAME} --purge --now`, and then restore again"
-        )));
+        return Err(HttpError::conflict(
+            "this server has its own root account, which `bulkhead backup restore --all` replaces only while it is \
+             unused; restore into an empty directory with `bulkhead server DIR --restore RECOVERY_FILE`",
+        ));
     }
     Ok(())
 }

@@ -20,6 +20,7 @@ mod credentials;
 pub mod fuzz;
 mod handle;
 mod history;
+mod inspect;
 mod listing;
 mod location;
 mod locks;
@@ -29,6 +30,7 @@ pub mod reader;
 pub mod repair;
 mod restrictions;
 mod scan;
+mod settings;
 mod signatures;
 mod store;
 mod target_check;
@@ -43,6 +45,7 @@ pub use claims::{ClaimKind, TargetClaim, TargetClaimId};
 pub use handle::{ChainHandle, MissingFiles, SecretsKey};
 pub use history::HistoryEvent;
 pub use listing::{BackupListing, LastBackup};
+pub use settings::SavedSettings;
 pub use target_check::CheckTarget;
 
 use crate::{

@@ -9,6 +9,7 @@ mod owner;
 mod repair;
 mod restrictions;
 mod s3;
+mod settings;
 mod signatures;
 mod workers;
 

@@ -1,0 +1,62 @@
+//! Stores the fleet's settings next to its backups, because accounts depend on some of them.
+
+use super::{BackupError, BackupRepository, chain::damaged_error};
+use bulkhead_model::settings::SettingValue;
+use bulkhead_service::cipher::RecordCipher;
+use std::collections::BTreeMap;
+
+const SETTINGS_PREFIX: &str = "settings/";
+
+/// The fleet-wide values that are not defaults, by the name of their setting.
+pub type SavedSettings = BTreeMap<String, SettingValue>;
+
+fn settings_file(number: u32) -> String {
+    format!("{SETTINGS_PREFIX}{number:08}.settings")
+}
+
+impl BackupRepository {
+    /// Adds a file with these settings, unless they are the latest in the target.
+    ///
+    /// # Errors
+    /// Fails if the target cannot be read or written.
+    pub async fn save_settings(&self, settings: &SavedSettings) -> Result<(), BackupError> {
+        let last_number = self.last_settings_number().await?;
+        if self.read_settings(last_number).await?.as_ref() == Some(settings) {
+            return Ok(());
+        }
+
+        let file = settings_file(last_number.map_or(0, |number| number.saturating_add(1)));
+        let plaintext = serde_json::to_vec(settings).expect("plain data");
+        let cipher = RecordCipher::new(&self.keys.all_file_keys(SETTINGS_PREFIX)[0]);
+        let ciphertext = cipher.encrypt(&self.env.rng, &file, &plaintext);
+
+        match self.write(&file, ciphertext.into(), None).await {
+            // The backup of another account may have created the file first.
+            Err(error) if self.last_settings_number().await? == last_number => Err(error),
+            Ok(()) | Err(_) => Ok(()),
+        }
+    }
+
+    /// Returns the settings at the time of the latest backup.
+    ///
+    /// # Errors
+    /// Fails if the target cannot be read, or if the latest file is damaged.
+    pub async fn load_settings(&self) -> Result<SavedSettings, BackupError> {
+        let last_number = self.last_settings_number().await?;
+        self.read_settings(last_number).await?.ok_or_else(|| damaged_error(&settings_file(last_number.unwrap_or(0))))
+    }
+
+    async fn last_settings_number(&self) -> Result<Option<u32>, BackupError> {
+        let names = self.store.list(SETTINGS_PREFIX).await?;
+        Ok(names.iter().filter_map(|name| name.strip_suffix(".settings")?.parse().ok()).max())
+    }
+
+    /// Returns `None` if the file is damaged. A target without such files has the default settings.
+    async fn read_settings(&self, number: Option<u32>) -> Result<Option<SavedSettings>, BackupError> {
+        let Some(file) = number.map(settings_file) else { return Ok(Some(SavedSettings::new())) };
+        let ciphertext = self.store.read_range(&file, None).await?.unwrap_or_default();
+        let keys = self.keys.all_file_keys(SETTINGS_PREFIX);
+        let plaintext = keys.iter().find_map(|key| RecordCipher::new(key).decrypt(&file, &ciphertext));
+        Ok(plaintext.and_then(|plaintext| serde_json::from_slice(&plaintext).ok()))
+    }
+}
