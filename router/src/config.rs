@@ -193,6 +193,7 @@ directory = "https://acme-v02.api.letsencrypt.org/directory"
 account_key_file = "/etc/bulkhead/acme.key"
 listen = "0.0.0.0:80"
 ca_file = "/etc/ssl/certs/ca-certificates.crt"
+paused = false
 
 [s3_tls.acme.external_account]
 key_id = "KEY-ID"

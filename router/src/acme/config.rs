@@ -26,6 +26,9 @@ pub struct AcmeConfig {
     pub listen: SocketAddr,
     /// CA certificate used to verify the ACME server, if the system does not already trust it.
     pub ca_file: Option<PathBuf>,
+    /// Never contact the CA. Without a certificate, routers then serve a self-signed one.
+    #[serde(default)]
+    pub paused: bool,
     pub external_account: Option<ExternalAccount>,
 }
 

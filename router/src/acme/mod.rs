@@ -120,6 +120,10 @@ impl CertificateManager {
     /// process stops.
     pub async fn run(mut self) {
         let stop_token = self.env.tasks.stop_token();
+        if self.config.paused {
+            return stop_token.cancelled().await;
+        }
+
         let renewal_loop = async {
             let mut retry_delay = ACME_LOCAL_RETRY_DELAY_INITIAL;
             let mut retry_at = self.env.clock.now();
