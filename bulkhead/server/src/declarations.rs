@@ -7,7 +7,7 @@ use crate::{
     default_buckets,
     environment::Environment,
     limits::{ACCOUNT_POLL_INTERVAL, DECLARATION_RETRY_PAUSE},
-    root_account,
+    restore, root_account,
 };
 use anyhow::{bail, ensure};
 use bulkhead_api::Account;
@@ -66,6 +66,9 @@ impl<'a> Declarations<'a> {
 
     /// Sets `is_applied` after the first round. Returns only if the first start has failed.
     pub async fn maintain(mut self, env: &Env, is_applied: &watch::Sender<bool>) -> anyhow::Result<Infallible> {
+        if !self.is_in_fleet {
+            restore::run(self.options, self.environment, self.host_dir, &mut self.state).await?;
+        }
         if !self.state.is_set_up {
             root_account::set_up(&self.api, self.host_dir, self.environment.root_credentials.as_ref()).await?;
             self.state.is_set_up = true;

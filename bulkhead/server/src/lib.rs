@@ -13,6 +13,7 @@ mod environment;
 mod lifecycle;
 mod limits;
 mod parts;
+mod restore;
 mod root_account;
 mod start_message;
 mod working_overrides;

@@ -456,6 +456,10 @@ impl Restore {
             return wait_and_report(api, vec![restore], String::new(), self.wait).await;
         }
 
+        if self.all {
+            Box::pin(crate::restore::unused_accounts::remove_replaced_root(api)).await?;
+        }
+
         let selection = backup_selection::select_accounts_to_restore(api, self.cell.as_ref()).await?;
         let mut restores = Vec::new();
         let mut errors = selection.failures;

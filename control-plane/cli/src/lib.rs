@@ -56,6 +56,7 @@ mod quarantine;
 mod recovery_file;
 mod rekey;
 mod replace_node;
+pub mod restore;
 mod restore_report;
 pub mod rewind;
 pub(crate) mod rollout;

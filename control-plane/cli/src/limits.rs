@@ -14,6 +14,9 @@ pub const CONTROL_PLANE_RECOVERY_WAIT_SECONDS: u64 = 300;
 pub const API_RESPONSE_BYTES_MAX: usize = 64 << 20;
 /// How long the CLI waits by default for an operation to finish.
 pub const OPERATION_WAIT_SECONDS: u64 = 3_600;
+/// How many accounts `--restore` starts at once, and how long it waits for them.
+pub const RESTORE_BATCH_ACCOUNTS: usize = 1_000;
+pub const RESTORE_WAIT_SECONDS: u64 = 90 * 24 * 3_600;
 /// How long the CLI waits by default for a cell's node to be replaced.
 pub const NODE_REPLACEMENT_WAIT_SECONDS: u64 = 3_600;
 /// How long `dev up` waits for the creation of a cell or for an upgrade. This allows for two consecutive load tests

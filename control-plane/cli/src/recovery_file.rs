@@ -74,11 +74,32 @@ struct RecoveryFile {
 /// A backup target with the contents of its files.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-struct SavedTarget {
+pub struct SavedTarget {
     key: Secret,
-    credentials: Option<Secret>,
-    ca: Option<Secret>,
-    target: BackupTarget,
+    pub credentials: Option<Secret>,
+    pub ca: Option<Secret>,
+    pub target: BackupTarget,
+}
+
+/// What a restore needs from a recovery file. The keys and the targets are listed newest first.
+pub struct RestoreKeys {
+    pub region: Option<String>,
+    pub keys: Vec<String>,
+    pub targets: Vec<SavedTarget>,
+}
+
+/// Reads a recovery file, or a file that contains only the backup key.
+pub fn read_for_restore(file: &Path) -> Result<RestoreKeys, CliError> {
+    let not_found = || CliError::Failed(format!("the recovery file {} was not found", file.display()));
+    let text = host_dir::read_text(file)?.ok_or_else(not_found)?;
+    let text = text.trim_start_matches('\u{feff}');
+    if SecretFile::parse(text).is_ok_and(|keys| keys.keys().is_ok()) {
+        return Ok(RestoreKeys { region: None, keys: vec![text.to_owned()], targets: Vec::new() });
+    }
+
+    let RecoveryFile { region, backups, .. } = RecoveryFile::read_if_exists(file)?.ok_or_else(not_found)?;
+    let keys = backups.iter().map(|saved| saved.key.0.clone()).collect();
+    Ok(RestoreKeys { region: Some(region), keys, targets: backups })
 }
 
 impl Command {
@@ -344,8 +365,9 @@ fn describe_unpacked(dir: &Path, region: &str, commands: &[String]) -> String {
         return text + "The fleet had no backup target when this file was saved.\n";
     };
     text.push_str(&format!(
-        "To restore the backups, create a fleet in region {region}. Make the backup files readable by the user \
-         bulkhead\nat the same paths on each control plane host, and run:\n  {newest}\n"
+        "To restore the backups, add `--restore FILE` to `bulkhead server` or `bulkhead init`. For another kind of fleet \
+         in\nregion {region}, make the backup files readable at the same paths on each control plane machine, and \
+         run:\n  {newest}\n"
     ));
     text.extend(earlier.iter().map(|command| format!("For an earlier backup target or key:\n  {command}\n")));
     text

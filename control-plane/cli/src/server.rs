@@ -1,6 +1,7 @@
 //! The options of `bulkhead server`. The executable injects the server itself, because it contains a cell node and a
 //! router, on which the command line does not depend.
 
+use crate::restore::RestoreOptions;
 use clap::Args;
 use std::{net::IpAddr, path::PathBuf, process::ExitCode};
 
@@ -30,6 +31,8 @@ pub struct ServerOptions {
     /// At this start, let the fleet file and the default buckets overwrite what was changed by hand.
     #[arg(long)]
     pub overwrite: bool,
+    #[command(flatten)]
+    pub restore: RestoreOptions,
     /// Permanent address at which hosts that join reach this server.
     #[arg(long, env = "BULKHEAD_FLEET_ADDRESS", value_name = "IP")]
     pub fleet_address: Option<IpAddr>,

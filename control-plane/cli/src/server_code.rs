@@ -5,10 +5,12 @@
 
 pub use bulkhead_control_plane::{
     audit_backup::rules::{chain::ChainChecker, log::LogChecker},
+    backup_repository::{BackupError, BackupRepository, SavedSettings},
     certificate_authority::{self, CertificateRenewer, RenewalError},
     certificate_requests::{self, Authenticated, CertificateRequest, IssuedCertificate},
     config::Config,
     context::endpoint_url::EndpointUrlTemplate,
+    directory::rules::standalone::ROOT_ACCOUNT_NAME,
     limits::{CELL_OBSERVATION_AGE_MAX, TOKEN_COMMAND_TIMEOUT, hosts::TLS_CERTIFICATE_VALIDITY_DAYS},
     provision::{
         ProvisionError, certifications,

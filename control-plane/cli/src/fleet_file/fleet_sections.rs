@@ -12,6 +12,7 @@ use super::{
     schema::{Backups, FleetFile, Reference},
     settings,
     source::Source,
+    test_copy,
 };
 use crate::{CliError, endpoints};
 use bulkhead_api::{BackupOverview, BackupTarget, Cell};
@@ -43,7 +44,8 @@ pub async fn plan(run: &Run<'_>, merge: &mut Merge) -> Result<Plan, CliError> {
     }
 
     let mut selector = Selector { source, merge: &mut *merge, has_left_out: false };
-    let mut changed = selector.changed_host_sections(file, run.is_unattended);
+    let is_pause_outdated = current.hosts.as_ref().is_some_and(test_copy::is_acme_pause_outdated);
+    let mut changed = selector.changed_host_sections(file, run.is_unattended && !is_pause_outdated);
     let host_updates = selector.merge.take_staged();
     changed.backups = file.backups.as_ref().and_then(|section| selector.changed_backups(section, &current.backups));
     let has_left_out = selector.has_left_out;

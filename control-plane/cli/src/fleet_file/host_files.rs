@@ -3,6 +3,7 @@
 use super::{
     schema::Reference,
     source::{self, Source, child},
+    test_copy,
 };
 use crate::{
     CliError, Connection, GlobalOptions,
@@ -35,6 +36,7 @@ pub struct CurrentHosts {
     pub initial_domains: Vec<String>,
     /// The address of listeners that accept connections on all interfaces.
     pub wildcard_address: IpAddr,
+    pub is_test_copy: bool,
 }
 
 impl CurrentHosts {
@@ -47,7 +49,14 @@ impl CurrentHosts {
             earlier_key_digests: BTreeMap::new(),
         };
         let wildcard_address = Ipv4Addr::UNSPECIFIED.into();
-        Self { summary, overrides: Table::new(), host_dir: None, initial_domains: Vec::new(), wildcard_address }
+        Self {
+            summary,
+            overrides: Table::new(),
+            host_dir: None,
+            initial_domains: Vec::new(),
+            wildcard_address,
+            is_test_copy: false,
+        }
     }
 
     /// Returns `None` if the fleet does not run on hosts.
@@ -57,7 +66,8 @@ impl CurrentHosts {
         }
 
         let summary = api.call(host_config::SHOW).await?;
-        let mut current = Self { summary, ..Self::unconfigured() };
+        let is_test_copy = test_copy::is_test_copy(api).await?;
+        let mut current = Self { summary, is_test_copy, ..Self::unconfigured() };
         for (name, text) in &current.summary.overrides {
             let table = text.parse::<Table>().map_err(|error| CliError::Failed(format!("stored {name}: {error}")))?;
             current.overrides.insert(name.trim_end_matches(".toml").to_owned(), Value::Table(table));

@@ -22,12 +22,14 @@ mod merge_tests;
 mod overrides;
 mod plan;
 mod planner;
+pub mod restore_target;
 mod run;
 mod schema;
 mod settings;
 mod source;
 mod statements;
 mod tables;
+mod test_copy;
 #[cfg(test)]
 mod tests;
 pub mod unattended;
@@ -72,7 +74,7 @@ impl Apply {
             return Ok(Output::message(format!("Found no errors in {}.", self.file.display())));
         }
 
-        let (source, file) = Source::read(&self.file)?;
+        let (source, file) = test_copy::read_file(options, &self.file).await?;
         let run =
             Run { should_overwrite: self.overwrite, is_dry_run: self.dry_run, ..Run::new(options, &source, &file)? };
         apply(&run.for_same_file_as_server().await?, std::future::ready(Ok(()))).await
@@ -116,7 +118,7 @@ pub async fn apply_to_new_fleet(
     file: &Path,
     before_accounts: impl Future<Output = Result<(), CliError>>,
 ) -> Result<Output, CliError> {
-    let (source, file) = Source::read(file)?;
+    let (source, file) = test_copy::read_file(options, file).await?;
     apply(&Run::new(options, &source, &file)?, before_accounts).await
 }
 

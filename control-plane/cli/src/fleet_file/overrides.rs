@@ -6,6 +6,7 @@ use super::{
     schema::{Acme, Console, FleetFile, Reference, SignOn, Tls},
     source::child,
     tables::{get, get_str, remove, set, set_default},
+    test_copy,
 };
 use crate::{CliError, server_code::EndpointUrlTemplate};
 use bulkhead_agent::overrides::apply_overrides;
@@ -83,6 +84,7 @@ impl Merger<'_, '_> {
             self.merge_sign_on(sign_on)?;
         }
 
+        test_copy::set_acme_pause(&mut self.overrides, self.files.current);
         self.merge_urls(file)
     }
 

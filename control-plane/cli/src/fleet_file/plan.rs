@@ -12,6 +12,7 @@ use crate::{
         settings, standbys,
     },
     limits::OPERATION_WAIT_SECONDS,
+    restore::unused_accounts::restore_advice,
     setting,
 };
 use bulkhead_api::{
@@ -213,7 +214,9 @@ impl Action {
                 backup_target::set(api, &target, previous.as_deref(), report).await?;
             }
             Self::BackUpAllAccounts => {
-                api.call_with_body(backups::START, &BackupScope::All).await?;
+                if let Err(error) = api.call_with_body(backups::START, &BackupScope::All).await {
+                    return Err(restore_advice(api).await.map_or(error, |advice| CliError::Failed(advice.into())));
+                }
             }
         }
 

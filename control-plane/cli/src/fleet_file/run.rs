@@ -220,7 +220,11 @@ impl<'a> Run<'a> {
             let mut stored = list_stored_backups(&self.api).await?;
             stored.retain(|backups| backups.cell.is_none() && !backups.purged && !backups.points.is_empty());
             if let Some(backups) = stored.iter().find(|backups| backups.display_name.as_ref() == Some(&request.name)) {
-                let advice = format!("run `bulkhead backup restore {}`, or apply with --overwrite", backups.account_id);
+                let advice = format!(
+                    "start again with `--restore RECOVERY_FILE`, run `bulkhead backup restore {}`, or apply with \
+                     --overwrite",
+                    backups.account_id
+                );
                 let reason = format!("the backup target has an account of this name, so none was created; {advice}");
                 return Err(declared.error(&[], reason));
             }

@@ -12,6 +12,7 @@ use super::{
     run::Run,
     schema::{self, Bucket, FleetFile},
     source::Source,
+    test_copy,
 };
 use crate::{CliError, GlobalOptions, declarations::Declaration};
 use bulkhead_api::Account;
@@ -52,7 +53,7 @@ pub async fn apply_file(
 ) -> Report {
     let mut report = Report::default();
     let apply = async {
-        let (source, declared) = Source::read(file)?;
+        let (source, declared) = test_copy::read_file(options, file).await?;
         let run = new_run(options, &source, &declared, pass)?;
         Box::pin(run.apply(&mut report, std::future::ready(Ok(())), save_keys)).await?;
 

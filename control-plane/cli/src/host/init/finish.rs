@@ -1,4 +1,4 @@
-//! The last steps of `bulkhead init`: applies the fleet file, saves the recovery file, and says what to do next.
+//! The last steps of `bulkhead init`: restores backups, applies the fleet file, and saves the recovery file.
 
 use super::{options::InitPlan, save_options};
 use crate::{
@@ -9,6 +9,7 @@ use crate::{
     limits::INIT_CONFIGURATION_WAIT_SECONDS,
     operation::WaitOption,
     recovery_file,
+    restore::RestoreOptions,
 };
 use bulkhead_agent::overrides::Overrides;
 use bulkhead_hosting::{
@@ -35,6 +36,7 @@ pub async fn run(
     options: &GlobalOptions,
     host_dir: &HostDir,
     plan: &InitPlan,
+    restore: &RestoreOptions,
     wait: WaitOption,
 ) -> Result<Output, CliError> {
     // Save the keys first, so that they are saved even if a later step fails or is interrupted.
@@ -51,6 +53,18 @@ pub async fn run(
         Some(format!("the router is not ready yet: {}", describe_progress(unready_host)))
     });
     let hosts = hosts.await.map_err(|error| with_note(error, &recovery_note))?;
+
+    if restore.is_pending(host_dir)? {
+        if !Box::pin(restore.begin(options, plan.file.as_deref())).await? {
+            return Err(CliError::Failed(
+                "nothing was restored, because this fleet is in use; see `bulkhead backup restore --help`".into(),
+            ));
+        }
+
+        eprintln!("{}", Box::pin(restore.run(options, plan.file.as_deref())).await?.trim_end());
+        restore.record(host_dir, true)?;
+        recovery_note = recovery_file::save(options, &recovery_path).await?;
+    }
 
     let Some(file) = &plan.file else {
         let text = format!("\nThe fleet is ready.\n{}", closing_text(host_dir, plan, &hosts, &recovery_note)?);

@@ -25,6 +25,7 @@ use crate::{
     output::format_time,
     prompt::Confirmation,
     recovery_file,
+    restore::RestoreOptions,
 };
 use bulkhead_agent::check::PlannedHost;
 use bulkhead_hosting::{
@@ -48,6 +49,8 @@ const SAVED_OPTIONS_FILE: &str = "init.toml";
 pub struct Init {
     #[command(flatten)]
     given: InitOptions,
+    #[command(flatten)]
+    restore: RestoreOptions,
     /// TOML file with values for these options, such as `control_planes = 3`. Command-line options take precedence.
     #[arg(long, value_name = "FILE")]
     answers: Option<PathBuf>,
@@ -89,6 +92,12 @@ impl Init {
             }
         }
 
+        Box::pin(self.restore.check(&host_dir, options.file.as_deref(), identity.is_none())).await?;
+        let is_restoring = self.restore.is_pending(&host_dir)?;
+        if is_restoring && identity.is_none() {
+            options = options.for_restore(self.restore.region()?);
+        }
+
         let mut plan =
             if is_interactive { options.prompt_for_missing()? } else { options }.into_plan(identity.as_ref())?;
         recovery_file::check_destination(&host_dir, &plan.recovery_path())?;
@@ -110,7 +119,7 @@ impl Init {
 
         let machine_hardware =
             identity.is_none().then(|| join::require_checks_pass(&host_dir, planned_host)).transpose()?;
-        if is_interactive && plan.file.is_none() {
+        if is_interactive && plan.file.is_none() && !is_restoring {
             plan.file = fleet_questions::ask(&plan.domains)?;
         }
 
@@ -118,6 +127,9 @@ impl Init {
         match identity {
             None => run_as_agent_user(&host_dir, || create_fleet(&host_dir, &plan, program))?,
             Some(_) => save_options(&host_dir, &plan)?,
+        }
+        if is_restoring && identity.is_none() {
+            self.restore.record(&host_dir, false)?;
         }
         agent_service::start_agent(&host_dir)?;
 
@@ -146,7 +158,7 @@ impl Init {
         };
         stamper.stamp_first().await?;
 
-        Box::pin(finish::run(global_options, &host_dir, &plan, wait)).await
+        Box::pin(finish::run(global_options, &host_dir, &plan, &self.restore, wait)).await
     }
 }
 

@@ -22,6 +22,8 @@ pub const GENERATED_BLUEPRINT_NAME: &str = "fit";
 pub const ALL_SPACE: &str = "all";
 pub const NO_ERASURE: &str = "none";
 const DEFAULT_RECOVERY_FILE: &str = "bulkhead-recovery.toml";
+/// The file of the lost fleet usually has the default name, and is never overwritten.
+const RECOVERY_FILE_AFTER_RESTORE: &str = "bulkhead-recovery-new.toml";
 const AZ_NAMES: [&str; 3] = ["az-a", "az-b", "az-c"];
 /// Used to look up this machine's address on the default route. It is in a range reserved for documentation, so no more
 /// specific route matches it.
@@ -151,6 +153,15 @@ impl InitOptions {
             file: self.file.or(other.file),
             recovery_file: self.recovery_file.or(other.recovery_file),
         }
+    }
+
+    /// Fills in the defaults of a fleet that replaces a lost one in `region`.
+    pub fn for_restore(self, region: Option<String>) -> Self {
+        self.with_defaults_from(Self {
+            region,
+            recovery_file: Some(RECOVERY_FILE_AFTER_RESTORE.into()),
+            ..Self::default()
+        })
     }
 
     /// Sets the name and the address of the first host.

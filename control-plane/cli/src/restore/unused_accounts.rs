@@ -1,0 +1,89 @@
+//! Recognises a server that was started but never used, and removes its root account to make way for a restored one.
+
+use crate::{
+    CliError, Connection, WaitOption,
+    backup_selection::list_stored_backups,
+    endpoints::{
+        accounts::{self, ResourceSelection, SELECTED_RESOURCES_MAX},
+        backups,
+    },
+    limits::OPERATION_WAIT_SECONDS,
+    operation,
+    server_code::ROOT_ACCOUNT_NAME,
+};
+use bulkhead_api::{Account, StoredBackups};
+use bulkhead_hosting::protocol::standalone_cell;
+use bulkhead_model::api::control_plane::AccountState;
+
+/// Returns whether the fleet has neither objects nor backups of its own.
+pub async fn is_fleet_unused(api: &Connection) -> Result<bool, CliError> {
+    if api.call(backups::OVERVIEW).await?.accounts.iter().any(|backup| backup.last_backup.is_some()) {
+        return Ok(false);
+    }
+
+    for account in api.list_accounts().await? {
+        if !is_unused(api, &account).await? {
+            return Ok(false);
+        }
+    }
+    Ok(true)
+}
+
+/// Purges the root account of a standalone server if it is unused, and if the target has another one to restore.
+pub async fn remove_replaced_root(api: &Connection) -> Result<(), CliError> {
+    let Some(root) = api.list_accounts().await?.into_iter().find(is_servers_root) else { return Ok(()) };
+    let is_replacement = |backups: &StoredBackups| {
+        let is_restorable = backups.cell.is_none() && !backups.purged && !backups.points.is_empty();
+        is_restorable && backups.display_name.as_deref() == Some(ROOT_ACCOUNT_NAME)
+    };
+
+    let stored = list_stored_backups(api).await?;
+    let has_own_backups = stored.iter().any(|backups| backups.account_id == root.account_id);
+    if has_own_backups || !stored.iter().any(is_replacement) {
+        return Ok(());
+    }
+
+    if root.state == AccountState::Purging || is_unused(api, &root).await? {
+        let purge = api.call(accounts::PURGE.with_ids(&root.account_id).with_query("now", Some(true))).await?;
+        operation::watch(api, purge, WaitOption { wait: OPERATION_WAIT_SECONDS }).await?;
+    }
+    Ok(())
+}
+
+/// Returns advice if the target has accounts that this fleet has not restored.
+pub async fn restore_advice(api: &Connection) -> Option<&'static str> {
+    let stored = list_stored_backups(api).await.ok()?;
+    stored.iter().any(|backups| backups.cell.is_none() && !backups.purged && !backups.points.is_empty()).then_some(
+        "the backup target has accounts that are not restored yet. Start again with `--restore RECOVERY_FILE`, or run \
+         `bulkhead backup restore --all` and then `bulkhead backup take-over`",
+    )
+}
+
+fn is_servers_root(account: &Account) -> bool {
+    account.display_name == ROOT_ACCOUNT_NAME && account.cell == standalone_cell()
+}
+
+/// A new root account has one key, and may have default buckets. Other accounts come from a fleet file.
+async fn is_unused(api: &Connection, account: &Account) -> Result<bool, CliError> {
+    let id = &account.account_id;
+    if account.state != AccountState::Active {
+        return Ok(false);
+    }
+
+    if is_servers_root(account) {
+        let has_users = !api.call(accounts::LIST_USERS.with_ids(id)).await?.is_empty();
+        if has_users || api.call(accounts::LIST_KEYS.with_ids(id)).await?.len() > 1 {
+            return Ok(false);
+        }
+    }
+
+    let all = api.call_with_body(accounts::READ_RESOURCES.with_ids(id), &ResourceSelection::default()).await?;
+    for names in all.bucket_names.chunks(SELECTED_RESOURCES_MAX) {
+        let selection = ResourceSelection { buckets: names.to_vec(), check_empty: true, users: Vec::new() };
+        let resources = api.call_with_body(accounts::READ_RESOURCES.with_ids(id), &selection).await?;
+        if resources.buckets.values().any(|bucket| bucket.is_empty != Some(true)) {
+            return Ok(false);
+        }
+    }
+    Ok(true)
+}
