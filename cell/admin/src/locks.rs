@@ -16,6 +16,7 @@ use bulkhead_cell_limits::LIFECYCLE_ROWS_PER_PAGE;
 use bulkhead_model::{
     AccountId, Timestamp,
     api::cell::{AccountLocks, FindLocks},
+    clock::limit_stored_time,
 };
 use bulkhead_raft_store::{StateReader, StoreError};
 use bulkhead_transfer::AccountPresence;
@@ -29,9 +30,10 @@ pub(super) async fn find_locks(
         |after: &String| AdminError::InvalidRequest(format!("{after:?} is not a valid continuation token"));
     let after =
         after.map(|after| VersionScanPosition::parse(&after).ok_or_else(|| invalid_token(&after))).transpose()?;
+    let expiry_time = admin.env.clock.expiry_time();
     admin
         .run_linearizable_read(move |view| {
-            search_page_for_locks(view, account, after.as_ref(), LIFECYCLE_ROWS_PER_PAGE)
+            search_page_for_locks(view, account, after.as_ref(), LIFECYCLE_ROWS_PER_PAGE, expiry_time)
         })
         .await
 }
@@ -42,8 +44,9 @@ fn search_page_for_locks<R: StateReader>(
     account: AccountId,
     after: Option<&VersionScanPosition>,
     max_versions: usize,
+    expiry_time: Timestamp,
 ) -> Result<AccountLocks, StoreError> {
-    let now = view.last_command_time()?;
+    let now = limit_stored_time(view.last_command_time()?, expiry_time);
     let mut account_locks = AccountLocks::default();
     let next = version_scan::scan_object_lock_buckets(view, account, after, max_versions, |object| {
         add_version_locks(&mut account_locks, &object.attributes, now)
@@ -127,7 +130,7 @@ mod tests {
                 .map(|next| VersionScanPosition::parse(&next).expect("the continuation token parses"));
 
             account_locks = account_locks.merge(
-                search_page_for_locks(&test_index.view(), account(1), after.as_ref(), max_versions)
+                search_page_for_locks(&test_index.view(), account(1), after.as_ref(), max_versions, test_index.time)
                     .expect("the in-memory index is readable"),
             );
 

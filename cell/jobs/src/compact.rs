@@ -35,8 +35,9 @@ impl ReferenceChecker for IndexReferenceChecker {
             index.linearizable_view(env.clock.now() + TRASH_CHECK_TIMEOUT).await.map_err(|error| error.to_string())?;
         let ids = ids.to_vec();
         let grace_period = *grace_period;
+        let clock = env.clock.clone();
         let needed = read_blocking(&env.tasks, move || {
-            let blob_liveness = BlobLiveness::new(view, grace_period)?;
+            let blob_liveness = BlobLiveness::new(view, grace_period)?.with_expiry_time_of(&clock)?;
             let mut needed = Vec::new();
             for id in ids {
                 if blob_liveness.verdicts(id.blob.into())?.for_copy_or_shard(id.as_shard().is_some())

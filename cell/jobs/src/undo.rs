@@ -106,15 +106,16 @@ impl Job for UndoLogMaintenance {
 
         let view = index.linearizable_view(env.clock.now() + COMMIT_TIMEOUT).await?;
         let concurrency = (self.capacity.puts_per_second / PUTS_PER_EXPIRY_COMMAND).clamp(1, EXPIRY_COMMANDS_MAX);
+        let now = view.last_command_time()?;
+        let expiry_time = env.clock.expiry_time_at(now);
         let plan_task = read_blocking(&env.tasks, move || {
             let reader = view.reader();
-            let now = view.last_command_time()?;
             let bytes_max_during_shortage = match shortage {
                 Some(shortage) => undo::bytes_max_during_shortage(reader, now, shortage, bytes_max_during_shortage)?,
                 None => None,
             };
             limit.bytes = limit.bytes.min(bytes_max_during_shortage.unwrap_or(u64::MAX));
-            Ok((undo::due_commands(reader, now, Some(limit), concurrency)?, bytes_max_during_shortage))
+            Ok((undo::due_commands(reader, expiry_time, Some(limit), concurrency)?, bytes_max_during_shortage))
         });
 
         let (commands, bytes_max_during_shortage) = plan_task.await?;

@@ -74,7 +74,7 @@ impl Job for UsageMetering {
 
             let now = self.env.clock.now();
             if self.last_expiry_at.is_none_or(|last| now.saturating_duration_since(last) >= USAGE_EXPIRY_INTERVAL) {
-                self.delete_expired_usage(cell_state.last_applied_at).await?;
+                self.delete_expired_usage(self.env.clock.expiry_time_at(cell_state.last_applied_at)).await?;
                 self.last_expiry_at = Some(now);
             }
         }

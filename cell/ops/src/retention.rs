@@ -3,9 +3,9 @@
 use super::{Caller, NodeContext, OpError, context::recorded_outcome};
 use bulkhead_cell_index::version::Retention;
 
-/// Checks that the retain-until date is in the future. A date that has passed by this node's clock is still accepted if
-/// it is later than the time of the last command that the index applied, or if the request is a retry of one that was
-/// already executed. An import may set any date.
+/// Checks that the retain-until date is in the future. A date that has passed by this node's expiry time is still
+/// accepted if it is later than the time of the last command that the index applied, or if the request is a retry of
+/// one that was already executed. An import may set any date.
 ///
 /// # Errors
 /// Fails with [`OpError::InvalidArgument`] if the date is in the past.
@@ -15,7 +15,7 @@ pub(super) async fn check_date_in_future(
     retention: Option<Retention>,
 ) -> Result<(), OpError> {
     let Some(Retention { until, .. }) = retention else { return Ok(()) };
-    if until > node.env.clock.wall_time() || caller.import_key().is_some() {
+    if until > node.env.clock.expiry_time() || caller.import_key().is_some() {
         return Ok(());
     }
 

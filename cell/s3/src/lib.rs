@@ -345,7 +345,12 @@ impl S3Api {
         call: Call,
         signature: RequestSignature,
     ) -> Result<Call, Error> {
-        signature.check_time(self.node.env.clock.wall_time()).map_err(|error| self.unless_clock_may_be_wrong(error))?;
+        let clock = &self.node.env.clock;
+        let time_check = match clock.jump() {
+            Some(jump) => signature.check_time_during_jump(jump),
+            None => signature.check_time(clock.wall_time()),
+        };
+        time_check.map_err(|error| self.unless_clock_may_be_wrong(error))?;
 
         cx.access_key_id = signature.access_key.parse().ok().filter(|_| !cx.head.headers.contains_key(SECURITY_TOKEN));
         if let Some(voucher) = self.attached_voucher(cx, &signature).await? {

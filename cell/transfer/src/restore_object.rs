@@ -119,7 +119,7 @@ impl TransferService {
             }
             ObjectLockCall::Restore(request) => encode_response(self.restore_with_locks(account, *request).await),
             ObjectLockCall::FindLocked(request) => {
-                encode_response(find_locked(&request.0.records, self.node.env.clock.wall_time()))
+                encode_response(find_locked(&request.0.records, self.node.env.clock.expiry_time()))
             }
         }
     }
@@ -188,7 +188,7 @@ impl TransferService {
 
         let identical_object = current
             .as_ref()
-            .filter(|current| lock_handling.matches_backup(current, &object, self.node.env.clock.wall_time()));
+            .filter(|current| lock_handling.matches_backup(current, &object, self.node.env.clock.expiry_time()));
         if rekey.is_none()
             && let Some(reason) = self
                 .unusable_key_reason(&view, account, &object, current.is_some() && identical_object.is_none())

@@ -75,13 +75,14 @@ pub(super) fn set_days(
     days: Option<u16>,
 ) -> Result<(), StoreError> {
     let now = transaction.time();
+    let expiry_time = transaction.expiry_time();
     update(transaction, account, bucket, |history| {
         // A bucket that kept no history has no records of the changes until now.
         if history.is_disabled() {
             history.expired_up_to = history.expired_up_to.max(now);
         }
         history.days = days;
-        history.expired_up_to = history.retention_start(now).unwrap_or(history.expired_up_to);
+        history.expired_up_to = history.retention_start(expiry_time).unwrap_or(history.expired_up_to);
     })
 }
 
@@ -106,7 +107,7 @@ fn forget_expired_erasures(
     account: AccountId,
     bucket: &str,
 ) -> Result<(), StoreError> {
-    let now = transaction.time();
+    let now = transaction.expiry_time();
     let log_start =
         retention_window(transaction.view_before_command(), account)?.map_or(now, |window| window.earliest_time(now));
 
@@ -124,7 +125,7 @@ fn expire(transaction: &mut Transaction<'_>, account: AccountId, bucket: &str) -
     check_can_change(transaction, account)?;
     let window = retention_window(transaction.view_before_command(), account)?;
     let history = transaction.get(&accounts::bucket_history(account, bucket))?.unwrap_or_default();
-    let Some(start) = history.retention_start(transaction.time()) else { return Ok(()) };
+    let Some(start) = history.retention_start(transaction.expiry_time()) else { return Ok(()) };
     if window.is_some_and(|window| !window.is_expiry_paused()) {
         transaction.is_storage_maintenance = true;
         update(transaction, account, bucket, |history| history.expired_up_to = start)?;

@@ -157,7 +157,7 @@ fn protect_recent_upload_epochs_from_gc(transaction: &mut Transaction<'_>, start
         .transpose()?;
     let previous_protected_epochs = transaction
         .get(&keys::meta::gc_protected_epochs())?
-        .filter(|protected_epochs| protected_epochs.expires_at > transaction.time());
+        .filter(|protected_epochs| protected_epochs.expires_at > transaction.expiry_time());
     let first_protected_epoch = previous_protected_epochs
         .map(|protected_epochs| protected_epochs.epochs.start)
         .or(oldest_open_upload_epoch)

@@ -161,7 +161,10 @@ pub(super) fn expire_consumers_and_entries(transaction: &mut Transaction<'_>) ->
     }
 
     let idle_cutoff = Timestamp(
-        transaction.time().0.saturating_sub(FEED_CONSUMER_IDLE_TIMEOUT.as_millis().try_into().unwrap_or(u64::MAX)),
+        transaction
+            .expiry_time()
+            .0
+            .saturating_sub(FEED_CONSUMER_IDLE_TIMEOUT.as_millis().try_into().unwrap_or(u64::MAX)),
     );
     let mut cursor = transaction.cursor(keys::mixed_records::MIXED_RECORDS_FAMILY);
     cursor.seek(&feeds::FEED_PREFIX)?;

@@ -1,6 +1,6 @@
 //! Object lock rules, which decide whether a version may be deleted and how its retention may change.
 //!
-//! `now` is the cell's replicated time, which never decreases and which no single node's clock can advance.
+//! `now` is the command's expiry time, which no unconfirmed clock can advance.
 
 use crate::{
     command::Rejection,
@@ -9,7 +9,7 @@ use crate::{
 use bulkhead_model::Timestamp;
 
 /// Checks that a version may be deleted. With `bypass_governance`, governance retention is ignored.
-pub(super) fn check_deletion_allowed(
+pub(crate) fn check_deletion_allowed(
     attributes: &VersionAttributes,
     now: Timestamp,
     bypass_governance: bool,
@@ -26,7 +26,7 @@ pub(super) fn check_deletion_allowed(
 
 /// Checks that retention `old` may be changed to `new`. A longer retention of the same mode is always allowed. Any
 /// other change is allowed only if `old` has ended or is governance retention that is bypassed.
-pub(super) fn check_retention_change(
+pub(crate) fn check_retention_change(
     old: Option<Retention>,
     new: Option<Retention>,
     now: Timestamp,

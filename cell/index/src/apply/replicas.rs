@@ -73,7 +73,7 @@ pub(super) fn run(transaction: &mut Transaction<'_>, command: ReplicationCommand
                 IncomingVersion::RestoredWithLocks { object, body, references, started_at } => {
                     let object = decode_object(&object)?;
                     let content = references.as_ref().map_or(ContentSource::New(body), ContentSource::Shared);
-                    let locks = VersionLocks::from_attributes(&object.attributes, transaction.time());
+                    let locks = VersionLocks::from_attributes(&object.attributes, transaction.expiry_time());
                     store_restored(transaction, target, object, content, locks, started_at)?;
                 }
             }

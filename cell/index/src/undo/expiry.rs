@@ -26,8 +26,8 @@ pub fn due_commands(
     limit: Option<UndoSize>,
     submission_count: u64,
 ) -> Result<Vec<UndoCommand>, StoreError> {
-    let size = keys::meta::cell_state().get(view)?.unwrap_or_default().undo_logs.size;
-    let excess = limit.map_or_else(UndoSize::default, |limit| size.excess_over(limit));
+    let cell_state = keys::meta::cell_state().get(view)?.unwrap_or_default();
+    let excess = limit.map_or_else(UndoSize::default, |limit| cell_state.undo_logs.size.excess_over(limit));
     let amount_of_exceeded_resource = |size: UndoSize| if excess.records > 0 { size.records } else { size.bytes };
     let mut log_cursor = view.cursor(keys::mixed_records::MIXED_RECORDS_FAMILY);
     let mut commands = Vec::new();
@@ -66,7 +66,8 @@ pub fn due_commands(
 
         let (expire_until, deletion_delay) = match window {
             Some(window) => (window.earliest_time(now), UNDO_DELETION_DELAY),
-            None => (now, Duration::ZERO),
+            // No retention period applies, so records go even if they are dated after the expiry time.
+            None => (now.max(cell_state.last_applied_at), Duration::ZERO),
         };
 
         let is_absent = matches!(presence, AccountPresence::Absent { .. });

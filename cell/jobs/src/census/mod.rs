@@ -220,8 +220,10 @@ impl Census {
         let grace_period = self.cx.grace_period;
         let store = self.cx.chunks.clone();
         let is_placed_here = move |chunk| store.belongs_on_this_node(chunk);
+        let clock = self.cx.env.clock.clone();
         let mut comparison = read_blocking(&self.cx.env.tasks, move || {
-            compare_page(&BlobLiveness::new(view, grace_period)?, after, &local_page, is_placed_here)
+            let blob_liveness = BlobLiveness::new(view, grace_period)?.with_expiry_time_of(&clock)?;
+            compare_page(&blob_liveness, after, &local_page, is_placed_here)
         })
         .await?;
 

@@ -221,9 +221,8 @@ impl LifecycleJob {
     ) -> Result<Option<P>, IndexError> {
         let view = self.cx.index.local_view();
         let lifecycle = Arc::clone(&bucket.lifecycle);
-        let work = move || {
-            read_page(&view, &RuleContext { lifecycle: &lifecycle, now: view.last_command_time()?, day_length })
-        };
+        let now = self.cx.env.clock.expiry_time_at(view.last_command_time()?);
+        let work = move || read_page(&view, &RuleContext { lifecycle: &lifecycle, now, day_length });
         let page = read_blocking(&self.cx.env.tasks, work).await?;
         let rule_reports = &mut bucket.rule_reports;
         for (rule, examined_count) in rule_reports.iter_mut().zip(&page.examined_per_rule) {

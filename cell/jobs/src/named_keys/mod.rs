@@ -155,7 +155,9 @@ impl NamedKeyMaintenance {
         }
 
         for &(id, _) in keys {
-            let was_executed = self.execute_with_retry(|view| search.destroy_or_postpone_command(view, id)).await?;
+            let expiry_time = self.env.clock.expiry_time();
+            let was_executed =
+                self.execute_with_retry(|view| search.destroy_or_postpone_command(view, id, expiry_time)).await?;
             let view = self.view().await?;
             match view.named_key(account, id)? {
                 None if was_executed => {
@@ -229,7 +231,8 @@ impl Job for NamedKeyMaintenance {
         let after = self.last_key;
         let read =
             move || Ok((view.last_command_time()?, named_keys::list_after(view.reader(), after, KEYS_PER_STEP)?));
-        let (now, keys) = read_blocking(&self.env.tasks, read).await?;
+        let (index_time, keys) = read_blocking(&self.env.tasks, read).await?;
+        let now = self.env.clock.expiry_time_at(index_time);
 
         // A failure in one account does not block the others. The next pass retries that account.
         let mut outcome = Ok(STEP_PAUSE);

@@ -114,10 +114,10 @@ impl RetentionSearch {
         &self,
         view: &IndexView<R>,
         id: NamedKeyId,
+        expiry_time: Timestamp,
     ) -> Result<Option<Command>, StoreError> {
-        let (now, Some(&(deletion, latest_retention))) = (view.last_command_time()?, self.keys.get(&id)) else {
-            return Ok(None);
-        };
+        let now = bulkhead_model::clock::limit_stored_time(view.last_command_time()?, expiry_time);
+        let Some(&(deletion, latest_retention)) = self.keys.get(&id) else { return Ok(None) };
         let key = view.named_key(self.account, id)?.filter(|key| key.state == KeyState::PendingDeletion(deletion));
         let Some(key) = key else { return Ok(None) };
         if latest_retention.is_some_and(|until| until > now) {

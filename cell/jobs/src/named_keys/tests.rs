@@ -93,7 +93,9 @@ impl Fixture {
     }
 
     fn destroy_or_postpone_command(&self, search: &RetentionSearch) -> Option<Command> {
-        search.destroy_or_postpone_command(&self.test_index.view(), test_named_key(1).id).expect("in-memory read")
+        search
+            .destroy_or_postpone_command(&self.test_index.view(), test_named_key(1).id, self.test_index.time)
+            .expect("in-memory read")
     }
 
     fn destroy_or_postpone_key(&mut self) {

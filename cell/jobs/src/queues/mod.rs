@@ -48,7 +48,8 @@ impl QueueMaintenance {
         let view = self.cx.index.local_view();
         let capacity = self.capacity.clone();
         let mut pass = self.pass.clone();
-        let read_page = move || Ok((pass.read_page(view.reader(), &capacity, now)?, pass));
+        let expiry_time = self.cx.env.clock.expiry_time_at(now);
+        let read_page = move || Ok((pass.read_page(view.reader(), &capacity, now, expiry_time)?, pass));
         let (due_queues, pass) = read_blocking(&self.cx.env.tasks, read_page).await?;
         self.pass = pass;
         self.next_page_at = self.cx.env.clock.now() + QUEUE_SCAN_INTERVAL;
@@ -103,7 +104,8 @@ impl Job for QueueMaintenance {
             return Ok(Duration::ZERO);
         }
 
-        let Some(command) = plan::due_command(index.local_view().reader(), queue, now)? else {
+        let Some(command) = plan::due_command(index.local_view().reader(), queue, now, clock.expiry_time_at(now))?
+        else {
             return Ok(Duration::ZERO);
         };
         match execute(&index, Command::Queue(queue.0, command), clock.now() + COMMIT_TIMEOUT).await {

@@ -30,6 +30,7 @@ impl QueueScanPass {
         view: &dyn StateReader,
         capacity: &Capacity,
         now: Timestamp,
+        expiry_time: Timestamp,
     ) -> Result<Vec<(AccountId, QueueId)>, StoreError> {
         let mut due_queues = Vec::new();
         let mut rows = 0;
@@ -53,7 +54,7 @@ impl QueueScanPass {
             )?;
             for (key, _) in &backlogs {
                 let queue = (account, QueueId(queues::parse_numbered_key(key)?.1));
-                due_queues.extend(due_command(view, queue, now)?.map(|_| queue));
+                due_queues.extend(due_command(view, queue, now, expiry_time)?.map(|_| queue));
             }
 
             rows += backlogs.len();
@@ -126,6 +127,7 @@ pub fn due_command(
     view: &dyn StateReader,
     (account, id): (AccountId, QueueId),
     now: Timestamp,
+    expiry_time: Timestamp,
 ) -> Result<Option<QueueCommand>, StoreError> {
     let Some(backlog) = queues::backlog(account, id).get(view)? else { return Ok(None) };
     // Allow at least one message, because even the redrive of an empty queue needs one command to complete.
@@ -139,6 +141,6 @@ pub fn due_command(
         return Ok(Some(QueueCommand::ContinueRedrive { queue: (&queue).into() }));
     }
 
-    Ok(read::needs_message_cleanup(view, account, &backlog, now.minus(MESSAGE_CLEANUP_DELAY))?
+    Ok(read::needs_message_cleanup(view, account, &backlog, expiry_time.minus(MESSAGE_CLEANUP_DELAY))?
         .then_some(QueueCommand::CleanUpMessages { queue_id: id }))
 }

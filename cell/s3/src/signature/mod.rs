@@ -18,7 +18,10 @@ use super::{
 };
 use bulkhead_cell_index::date::{amz_date, parse_amz_date, parse_http_date};
 use bulkhead_cell_limits::{CLOCK_SKEW_SECONDS_MAX, PRESIGN_SECONDS_MAX};
-use bulkhead_model::Timestamp;
+use bulkhead_model::{
+    Timestamp,
+    clock::{CLOCK_JUMP_TOLERANCE, ClockJump},
+};
 use bulkhead_s3::{Query, credential, kms};
 use http::{HeaderMap, header};
 use v4::ALGORITHM;
@@ -284,6 +287,26 @@ impl RequestSignature {
             }
             SignatureKind::SigV4 { .. } => Err(Code::RequestTimeTooSkewed.into()),
         }
+    }
+
+    /// Like [`Self::check_time`], while it is unknown which of two times is right. The request may be signed near
+    /// either. The trusted time does not count the downtime of a restart, so the right time may be somewhat later.
+    ///
+    /// # Errors
+    /// Returns the error for the later time.
+    pub fn check_time_during_jump(&self, jump: ClockJump) -> Result<(), Error> {
+        self.check_time(jump.later()).or_else(|error| {
+            let SignatureKind::SigV4 { date, .. } = &self.kind else { return Err(error) };
+            let near_trusted_time = (*date).clamp(jump.trusted_time, jump.trusted_time.plus(CLOCK_JUMP_TOLERANCE));
+            let is_signed_near = |time: Timestamp| {
+                time.unix_seconds().abs_diff(date.unix_seconds()) <= u64::from(CLOCK_SKEW_SECONDS_MAX)
+                    && self.check_time(time).is_ok()
+            };
+
+            // An old presigned URL must not become valid again merely because the time is in doubt.
+            let is_recent = is_signed_near(near_trusted_time) || is_signed_near(jump.earlier());
+            if is_recent { Ok(()) } else { Err(error) }
+        })
     }
 
     /// Verifies the signature with `secret`. `signing_key_cache` must be the cache for that secret. Returns the key for

@@ -38,7 +38,7 @@ pub(super) fn receive(
                 ..requeued_message(message, &dead_letter_queue, now)
             };
             enqueue(transaction, account, &dead_letter_queue, number, &message)?;
-        } else if queue.has_expired(message.enqueued_at, now) {
+        } else if queue.has_expired(message.enqueued_at, transaction.expiry_time()) {
             expire_message(transaction, account, queue, number)?;
         } else {
             message.placement = MessagePlacement { queue: queue.id, visible_at, is_received: true };
@@ -118,7 +118,7 @@ pub(super) fn delete_expired_or_orphaned(
             }
 
             for_each_visible_message(transaction, (account, id), now, |transaction, number, message, _| {
-                let has_expired = queue.has_expired(message.enqueued_at, now);
+                let has_expired = queue.has_expired(message.enqueued_at, transaction.expiry_time());
                 if has_expired {
                     expire_message(transaction, account, &queue, number)?;
                 }

@@ -98,7 +98,7 @@ pub(in crate::apply) fn change_attributes(
 
     let old_attributes = object.attributes.clone();
     restrictions::objects::track_override_of_unsent_writes(transaction, &state, &change)?;
-    apply_change(&mut object.attributes, change, transaction.time())?;
+    apply_change(&mut object.attributes, change, transaction.expiry_time())?;
     if should_replicate {
         object.replication_status = replication_status(
             transaction,
@@ -136,7 +136,7 @@ pub(in crate::apply) fn update_replica(
     else {
         return Err(Rejection::InvalidImport.into());
     };
-    let now = transaction.time();
+    let now = transaction.expiry_time();
     let old_attributes = replica.attributes.clone();
     let unchanged_source_tags_digest = status.source_tags_digest().filter(|digest| *digest == tags_digest(&tags));
     if unchanged_source_tags_digest.is_none() {
@@ -190,8 +190,8 @@ fn store_changed_version(
         restrictions::objects::withdrawn_access_kinds(old_attributes, &object.attributes),
     )?;
 
-    if !VersionLocks::from_attributes(old_attributes, transaction.time())
-        .covers(VersionLocks::from_attributes(&object.attributes, transaction.time()))
+    if !VersionLocks::from_attributes(old_attributes, transaction.expiry_time())
+        .covers(VersionLocks::from_attributes(&object.attributes, transaction.expiry_time()))
     {
         restrictions::objects::record_bucket_restrictions(transaction, state, [ConfigItemKind::LostKeyOrLockChange])?;
     }

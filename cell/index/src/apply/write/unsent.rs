@@ -311,8 +311,8 @@ fn add_locks(
     existing: &Object,
     unsent_object: &Object,
 ) -> ApplyResult<()> {
-    let [existing_locks, other_locks] =
-        [existing, unsent_object].map(|object| VersionLocks::from_attributes(&object.attributes, transaction.time()));
+    let [existing_locks, other_locks] = [existing, unsent_object]
+        .map(|object| VersionLocks::from_attributes(&object.attributes, transaction.expiry_time()));
     let combined_locks = existing_locks
         .union(other_locks)
         .ok_or(Rejection::ObjectLocked { until: existing_locks.retention.map(|retention| retention.until) })?;
