@@ -77,8 +77,10 @@ pub async fn run(
 
     data_dir::check(&options.dir)?;
     let state = ServerState::load(&HostDir::new(&options.dir)?)?;
+    let is_new = !state.as_ref().is_some_and(|state| state.is_set_up);
     let has_data = state.is_some_and(|state| state.is_set_up && !state.is_first_start);
     ensure!(has_data || environment.errors.is_empty(), "{}", environment.errors.join("; "));
+    Box::pin(options.restore.check(&HostDir::new(&options.dir)?, options.file.as_deref(), is_new)).await?;
 
     let _lock = data_dir::lock(&options.dir)?;
     let mut parts = Parts::new(telemetry.metrics(), env.clone());
@@ -189,12 +191,17 @@ impl Server {
             wait_for_node(node).await?;
         }
 
+        let is_restoring = !self.is_in_fleet && self.options.restore.is_pending(&self.layout.host_dir)?;
+        if let Some(node) = parts.node.as_ref().filter(|_| is_restoring) {
+            wait_for_node(node).await?;
+        }
+
         let mut agent = Agent::new(&self.layout, &configs, &self.env)?;
         agent.is_new = !state.is_set_up;
         agent.has_node = self.has_node;
 
         let is_applied = watch::Sender::new(false);
-        let mut set_up = pin!(self.wait_for_declarations(state.is_first_start, is_applied.subscribe()));
+        let mut set_up = pin!(self.wait_for_declarations(state.is_first_start || is_restoring, is_applied.subscribe()));
         let mut declarations = Box::pin(self.maintain_declarations(state, agent.watch_connection(), &is_applied));
         let mut is_open = false;
         loop {
@@ -257,11 +264,11 @@ impl Server {
 
     async fn wait_for_declarations(
         &self,
-        is_first_start: bool,
+        must_wait: bool,
         mut is_applied: watch::Receiver<bool>,
     ) -> anyhow::Result<()> {
         let applied = is_applied.wait_for(|is_applied| *is_applied);
-        if is_first_start {
+        if must_wait {
             applied.await?;
         // In a fleet, the router must start even if the control plane is down.
         } else if !self.is_in_fleet && timeout(DECLARATIONS_WAIT, applied).await.is_err() {

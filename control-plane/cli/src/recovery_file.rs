@@ -92,9 +92,8 @@ pub struct RestoreKeys {
 pub fn read_for_restore(file: &Path) -> Result<RestoreKeys, CliError> {
     let not_found = || CliError::Failed(format!("the recovery file {} was not found", file.display()));
     let text = host_dir::read_text(file)?.ok_or_else(not_found)?;
-    let text = text.trim_start_matches('\u{feff}');
-    if SecretFile::parse(text).is_ok_and(|keys| keys.keys().is_ok()) {
-        return Ok(RestoreKeys { region: None, keys: vec![text.to_owned()], targets: Vec::new() });
+    if SecretFile::parse(&text).is_ok_and(|keys| keys.keys().is_ok()) {
+        return Ok(RestoreKeys { region: None, keys: vec![text], targets: Vec::new() });
     }
 
     let RecoveryFile { region, backups, .. } = RecoveryFile::read_if_exists(file)?.ok_or_else(not_found)?;

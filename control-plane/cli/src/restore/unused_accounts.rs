@@ -45,7 +45,7 @@ pub async fn remove_replaced_root(api: &Connection) -> Result<(), CliError> {
 
     if root.state == AccountState::Purging || is_unused(api, &root).await? {
         let purge = api.call(accounts::PURGE.with_ids(&root.account_id).with_query("now", Some(true))).await?;
-        operation::watch(api, purge, WaitOption { wait: OPERATION_WAIT_SECONDS }).await?;
+        operation::watch(api, purge, WaitOption { wait: OPERATION_WAIT_SECONDS }, "").await?;
     }
     Ok(())
 }
