@@ -123,8 +123,6 @@ def test_configured_root_credentials_work_after_a_restore(server):
     server.others.append(new)
     new.start("--file", team.file, variables={"MINIO_ROOT_USER": "admin", "MINIO_ROOT_PASSWORD": "second-secret"})
     assert "bulkhead backup restore" in reported(new)
-    new.run("account", "delete", "root", "--purge", "--now", "--yes")
-    wait("the purge", lambda: not new.json("account", "list"))
     new.run("backup", "restore", "--all")
     new.run("backup", "take-over", "--yes")
 

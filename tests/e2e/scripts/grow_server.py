@@ -216,7 +216,9 @@ def grow(server, hosts):
     tenant.root.bucket("without-the-server")
     tenant.assert_minio_conventions(hosts[0], "without-the-server")
     # This reads the backup key, which must now be the hosts' own copy.
+    assert hosts[0].json("secret", "list")["is_backup_key_unsaved"]
     hosts[0].run("recovery-file", "save", DIRECTORY / "recovery.toml")
+    assert not hosts[0].json("secret", "list")["is_backup_key_unsaved"]
 
 
 def main():

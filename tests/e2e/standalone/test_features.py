@@ -113,9 +113,10 @@ def test_backups_repair_damage_and_restore_onto_a_new_server(server):
     server.others.append(new)
     new.start()
     new.run("backup", "target", server.backups, "--key-file", server.backup_key, "--drill-days", 0)
-    assert "bulkhead account delete root" in new.fails("backup", "restore", "--all")
-    new.run("account", "delete", "root", "--purge", "--now", "--yes")
-    wait("the purge", lambda: not new.json("account", "list"))
+    new.root().bucket("own")
+    new.root().s3.put_object(Bucket="own", Key="kept")
+    assert "has its own root account" in new.fails("backup", "restore", "--all")
+    new.root().s3.delete_object(Bucket="own", Key="kept")
     new.run("backup", "restore", "--all")
     root.on(new).assert_holds("data", bodies)
 
