@@ -18,6 +18,8 @@ use std::{
 };
 
 const DAY: Duration = Duration::from_secs(86_400);
+/// The start of the year 2020, as the time since the Unix epoch.
+const VALID_FROM: Duration = Duration::from_secs(1_577_836_800);
 /// The CA's common name. Every certificate names it as its issuer, so it must never change.
 const CA_NAME: &str = "Bulkhead fleet CA";
 
@@ -220,8 +222,8 @@ fn certificate_params(hosts: Vec<String>, name: &str, days: u32, clock: &Clock) 
     let now = SystemTime::from(clock.machine_time());
     let mut params = CertificateParams::new(hosts)?;
     params.distinguished_name.push(DnType::CommonName, name);
-    // Backdated, because the verifier's clock may be slightly behind.
-    params.not_before = (now - DAY).into();
+    // Valid from long ago, because the verifier's clock may be behind, or this one may be years ahead.
+    params.not_before = (now - DAY).min(SystemTime::UNIX_EPOCH + VALID_FROM).into();
     params.not_after = (now + DAY * days).into();
     Ok(params)
 }

@@ -19,6 +19,7 @@ pub mod context;
 pub mod declarations;
 pub mod delegations;
 pub mod directory;
+mod directory_time;
 pub mod dispatch;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;

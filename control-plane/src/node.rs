@@ -494,6 +494,7 @@ fn start_jobs(
     cx.start_per_cell_controller(Purger::new(directory.clone(), cell_admin.clone(), env.clone()));
     cx.start_per_cell_controller(ClaimReconciler::new(cx.clone()));
     cx.start_controller(headroom_controller);
+    cx.start_controller(crate::directory_time::controller::DirectoryTimeController(cx.clone()));
     cx.start_controller(SettingsController(cx.clone()));
     cx.start_controller(RolloutController::new(cx.clone()));
     cx.start_controller(WorkerTracker::new(cx.clone()));

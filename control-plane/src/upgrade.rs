@@ -12,6 +12,9 @@ pub const DECLARATIONS: Gate = Gate::directory_format(14);
 /// The directory records why a job that maintains the backup target keeps failing.
 pub const TARGET_JOB_ERRORS: Gate = Gate::directory_format(14);
 
+/// The directory's time can be set back, and restrictions keep their order when it is.
+pub const TIME_CORRECTION: Gate = Gate::directory_format(14);
+
 /// The kind of a reason is stored with its text.
 const TYPED_REASONS: Gate = Gate::directory_format(14);
 

@@ -84,8 +84,7 @@ pub struct BlobLiveness<R> {
 }
 
 impl<R: StateReader> BlobLiveness<R> {
-    /// Reads the state in `view`. Released bytes are kept for `grace_period`, measured in the index's own time, which
-    /// never decreases.
+    /// Reads the state in `view`. Released bytes are kept for `grace_period`, measured in the index's own time.
     pub fn new(view: IndexView<R>, grace_period: Duration) -> Result<Self, StoreError> {
         let cell_state = keys::meta::cell_state().get(view.reader())?.unwrap_or_default();
         let open_upload_epochs = view.open_upload_epochs()?.into_iter().map(|(epoch, _)| epoch).collect();

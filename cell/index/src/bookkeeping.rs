@@ -20,7 +20,7 @@ use serde::{Deserialize, Serialize};
 /// writes.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CellState {
-    /// Time of the last applied command. Never decreases.
+    /// Time of the last applied command. Only [`crate::dates`] sets it back.
     pub last_applied_at: Timestamp,
     pub usage: Usage,
     pub account_count: u64,
@@ -55,6 +55,7 @@ pub struct CellState {
     pub has_used_replication: bool,
     pub queues: CellQueueState,
     pub blob_sharing: CellSharingState,
+    pub dates: crate::dates::CellDateState,
 }
 
 impl CellState {

@@ -39,7 +39,7 @@ pub fn records(input: &[u8]) {
         Account, AccountTotals, BlobState, Bucket, BucketAccess, BucketState, CellState, CorsConfig, Credential, DeletedBucket, CommandEnvelope, ClaimFence, StoredFleetId,
         Identity, AccessKeyLastUse, Lifecycle, LifecyclePass, LifecycleReport, RateLimitsRecord, ManagedPolicy, DeleteMarker, Object, OpenUploadEpoch, Outcome, OutboxMessage,
         Part, RecordedOutcome, AccountConfigRevision, Segment, AccountSettingsRecord, BucketDigest, BucketTags, Feed, FeedEntry, LoggingConfig, Upload, Usage, UserAccessKey, VersionId, WebsiteConfig,
-        crate::secrets::CellSecrets, crate::undo::bucket_history::BucketHistory, crate::undo::bucket_history::SweepPosition,
+        crate::dates::Redating, crate::secrets::CellSecrets, crate::undo::bucket_history::BucketHistory, crate::undo::bucket_history::SweepPosition,
         crate::bucket_import::BucketImportRecord, crate::bucket_options::BucketOptions, BucketQuotaRecord, KeyAlias, NamedKey, CodedBlob, ErasureCodingUsage, ErasureCodingDueTime,
         AccountKey, RootKeys, MoveState, AccountSecret, PreviousValue, Rewind, BlobRefCounts, UndoDays, UndoLog, UndoLogPosition, ReplicationConfig, KmsKeyRegion,
     }

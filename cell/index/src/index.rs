@@ -89,7 +89,7 @@ impl IndexHandle {
     }
 
     /// Adds a timestamp to `command` and submits it. Until this node has agreed on the time with its peers, the
-    /// timestamp is 0. The command is then applied at the index's current time, which never decreases.
+    /// timestamp is 0. The command is then applied at the index's current time.
     ///
     /// # Errors
     /// Fails in the same cases as [`IndexHandle::submit`].

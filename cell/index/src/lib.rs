@@ -17,6 +17,7 @@ pub mod coding;
 pub mod command;
 pub mod custom_keys;
 pub mod date;
+pub mod dates;
 pub mod day_length;
 pub mod digest;
 pub mod directory_recovery;

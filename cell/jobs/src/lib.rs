@@ -5,6 +5,7 @@ pub mod census;
 mod chunk_survey;
 pub mod coding;
 pub mod compact;
+mod dates;
 mod discarded_rows;
 pub mod existing_object_encryption;
 pub mod garbage;
@@ -102,6 +103,7 @@ impl MaintenanceJobs {
         let index = cx.index.clone();
         let env = cx.env.clone();
         runner.start(ticks::TickJob::new(index.clone(), env.clone()));
+        runner.start(dates::DateCorrectionJob::new(index.clone(), env.clone()));
         runner.start(discarded_rows::DiscardedRowCleanup::new(index.clone(), env.clone()));
         runner.start(upload_epochs::UploadEpochRotation { index, env });
         if cx.chunks.is_standalone() {

@@ -15,6 +15,12 @@ pub const ACCESS_KEYS_PER_ACCOUNT_MAX: u64 = 100;
 pub const UPLOADS_PER_ACCOUNT_MAX: u64 = 100_000;
 /// The maximum number of leftover rows of a deleted bucket's uploads that one command deletes.
 pub const DELETED_BUCKET_ROWS_PER_COMMAND: usize = 64;
+/// The rows that one command examines for dates in the future, and the size of those that it changes.
+pub const REDATED_ROWS_PER_COMMAND: usize = 512;
+pub const REDATED_BYTES_PER_COMMAND: usize = 256 << 10;
+/// The accounts that one search for dates in the future examines, and the pause after a search that finds no work.
+pub const REDATED_ACCOUNTS_PER_SEARCH: usize = 256;
+pub const REDATING_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The minimum time between two ticks, measured by a monotonic clock. Ticks are a replicated counter that measures time
 /// for expiry: see `bulkhead_cell_jobs::ticks`.
 pub const TICK_INTERVAL: Duration = Duration::from_secs(60);

@@ -6,6 +6,9 @@ use bulkhead_policy::Policy;
 
 const UNDO_LOG_PERMISSION: Gate = Gate::index_format(16);
 
+/// The index's time can be set back.
+pub const DATE_CORRECTION: Gate = Gate::index_format(16);
+
 /// Rejects a policy that uses features newer than `data_format`, the cell's data format version. Some nodes might be
 /// unable to parse such a policy, and would reject every caller that it applies to.
 ///

@@ -16,8 +16,8 @@ use bulkhead_cell_index::{
     upload_epochs::BlobLease,
 };
 use bulkhead_cell_limits::moves::CLOCK_WAIT_MAX;
-use bulkhead_cell_ops::{OpError, range::chunk_id};
-use bulkhead_model::{AccountId, Epoch, Timestamp, raw_space::WriteKind};
+use bulkhead_cell_ops::{OpError, range::chunk_id, upgrade::DATE_CORRECTION};
+use bulkhead_model::{AccountId, Epoch, Timestamp, clock::is_far_ahead, raw_space::WriteKind};
 use bulkhead_transfer::{
     AccountPresence,
     call::{AccountStatus, Blob, Chunk, ImportReceipt},
@@ -191,13 +191,19 @@ impl TransferService {
     }
 
     /// Waits until this cell's clock has reached `source_time`, so that later commands get timestamps after those of
-    /// the imported rows. Fails if the clock is too far behind.
+    /// the imported rows. Fails if the clock is too far behind, unless the difference shows that the source's was wrong.
     pub(super) async fn wait_for_clock_to_reach(
         &self,
         source_time: Timestamp,
         last_command_time: Timestamp,
     ) -> Result<(), TransferError> {
-        let behind_ms = source_time.0.saturating_sub(self.node.env.clock.wall_time().max(last_command_time).0);
+        let now = self.node.env.clock.wall_time().max(last_command_time);
+        let can_correct_dates = DATE_CORRECTION.is_open_at(self.node.index.replica().format_version());
+        if can_correct_dates && is_far_ahead(source_time, now) {
+            return Ok(());
+        }
+
+        let behind_ms = source_time.0.saturating_sub(now.0);
         if Duration::from_millis(behind_ms) > CLOCK_WAIT_MAX {
             return Err(TransferError::ClockBehind(behind_ms));
         }

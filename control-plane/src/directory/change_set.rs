@@ -93,6 +93,12 @@ impl<'a> ChangeSet<'a> {
         self.meta.last_command_at
     }
 
+    /// The time with which the command adds to `restrictions`.
+    pub fn imposition_time(&self, restrictions: &bulkhead_model::restrictions::Restrictions) -> Timestamp {
+        let now = self.command_time();
+        if self.format_version >= super::format::V14 { restrictions.next_time(now) } else { now }
+    }
+
     /// Returns the caller's name, which is empty for commands of directory format 1.
     pub fn caller(&self) -> String {
         self.caller.clone().unwrap_or_default()

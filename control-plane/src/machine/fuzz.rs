@@ -68,6 +68,7 @@ pub fn directory_records(input: &[u8]) {
         EnrolledKey, CommandEnvelope<EnrolledKeyCommand>,
         Rotation, SecretHistory, CommandEnvelope<UpdateSecrets>,
         ItemsRecord, CommandEnvelope<DeclarationCommand>, CommandEnvelope<TargetJobCommand>,
+        CommandEnvelope<crate::directory_time::command::TimeCommand>,
     }
 }
 

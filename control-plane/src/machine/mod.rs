@@ -42,6 +42,7 @@ use crate::{
         },
         format, keys,
     },
+    directory_time::{self, command::TimeCommand},
     host_config, hosts, monitoring,
     placement::apply::{PlacementRules, place_account},
     recovery::{
@@ -116,6 +117,7 @@ impl StateMachine for DirectoryMachine {
             AcmeCommand::TAG => entry.apply(acme::apply::compare_and_swap),
             DeclarationCommand::TAG => entry.apply(declarations::apply::run),
             WorkerCommand::TAG => entry.apply(crate::transfers::workers::apply::run),
+            TimeCommand::TAG => entry.apply(directory_time::apply::run),
             _ => entry.apply(apply_command),
         }
     }

@@ -15,6 +15,15 @@ use std::time::Duration;
 /// than a reboot.
 pub const CLOCK_JUMP_TOLERANCE: Duration = Duration::from_hours(1);
 
+/// How far a stored time may be ahead of the clock. Clocks that S3 clients can work with differ by less, so a later
+/// time comes from a wrong clock.
+pub const STORED_TIME_LEAD_MAX: Duration = Duration::from_mins(15);
+
+/// Whether `time` is so far ahead of `now` that a wrong clock must have produced it.
+pub fn is_far_ahead(time: Timestamp, now: Timestamp) -> bool {
+    time > now.plus(STORED_TIME_LEAD_MAX)
+}
+
 /// A clock that differs from the trusted time by more than [`CLOCK_JUMP_TOLERANCE`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ClockJump {

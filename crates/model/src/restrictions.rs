@@ -9,7 +9,7 @@ mod rekeys;
 
 pub use rekeys::{Rekey, SecretFilter, SecretFingerprint};
 
-use crate::{AccessKeyId, CellId, Epoch, NodeId, Timestamp};
+use crate::{AccessKeyId, CellId, Epoch, NodeId, Timestamp, clock::is_far_ahead};
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeMap, time::Duration};
 
@@ -274,6 +274,13 @@ impl Restrictions {
                 && !matches!(restriction, Restriction::NewerBackup(_) | Restriction::UsedKeySecrets(_))
         });
         revocations.map(|(_, entry)| entry.imposed_at).max().unwrap_or_default()
+    }
+
+    /// Returns the time with which to impose restrictions at `now`. If a wrong clock has dated an entry in the future,
+    /// later entries are dated just after it. They then keep their order, and are not dropped as the oldest.
+    pub fn next_time(&self, now: Timestamp) -> Timestamp {
+        let latest = self.last_revocation_at();
+        if is_far_ahead(latest, now) { latest.plus(Duration::from_millis(1)) } else { now }
     }
 
     /// Imposes a restriction. The new entry supersedes the existing one even if the clock has gone backwards.

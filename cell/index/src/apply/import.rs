@@ -69,9 +69,11 @@ pub(crate) fn run(
     let ImportPage { position, source_time, metered_since, last_bucket_id, rows, buckets, inline_bodies } = page;
     // Reject the page until this cell's time has reached the source's, so that later versions get later timestamps.
     // Advancing this cell's time instead would let another cell's clock end the object locks of all tenants early.
-    if transaction.time() < source_time {
+    // A time from a wrong clock is not waited for. The dates are corrected once the account is served here.
+    if transaction.time() < source_time && !super::dates::is_from_wrong_clock(transaction, source_time) {
         return Err(Rejection::ClockBehind.into());
     }
+    super::dates::track_date(transaction, account, source_time)?;
 
     for RowChange { family_index: family, key, value } in rows {
         let family = keys::family_by_index(family).map_err(decode_error_to_rejection)?;

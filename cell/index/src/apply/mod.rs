@@ -16,6 +16,7 @@ mod claims;
 mod coding;
 mod complete;
 pub mod condition;
+mod dates;
 mod dedup_savings;
 mod deleted_buckets;
 mod discard;
@@ -131,7 +132,7 @@ impl IndexStateMachine {
         }
 
         let mut cell_state = keys::meta::cell_state().get(view)?.unwrap_or_default();
-        cell_state.last_applied_at = cell_state.last_applied_at.max(envelope.proposed_at);
+        dates::advance_time(&mut cell_state, format_version, envelope.proposed_at);
         let expired_outcomes_max = idempotency::expiry_batch_size(envelope.command.without_import());
         let mut transaction = Transaction::new(view, cell_state.clone(), &self.capacity);
         transaction.cell_format = format_version;
@@ -244,6 +245,7 @@ fn apply_command(
             | Command::EncryptObject(_)
             | Command::Secret(_)
             | Command::MaintainPacks(_)
+            | Command::CorrectDates(_)
             | Command::ResendReplicas(..)
             | Command::Replication(ReplicationCommand::UpdateStatus { .. })
     );
@@ -350,6 +352,7 @@ fn execute(transaction: &mut Transaction<'_>, command: Command) -> ApplyResult {
         Command::ResendReplicas(account, command) => replicas::mark_for_resending(transaction, account, command),
         Command::BucketImport(command) => bucket_import::run(transaction, *command),
         Command::Secret(command) => secrets::run(transaction, command),
+        Command::CorrectDates(command) => dates::run(transaction, command.0),
         Command::Rewind(command) => rewind::run(transaction, command),
         Command::Queue(account, command) => queues::run(transaction, account, command),
         Command::ChangeListener { account, bucket, id, command } => {

@@ -89,6 +89,7 @@ pub(crate) fn start(
     let earliest_target_time = undo_window?.map(|undo_window| undo_window.earliest_time(started_at));
     if earliest_target_time
         .is_none_or(|earliest_target_time| !(earliest_target_time..=started_at).contains(&scope.target_time))
+        || crate::dates::is_redating(transaction.view_before_command(), account)?
     {
         return Err(Rejection::OutsideUndoLog.into());
     }

@@ -64,7 +64,7 @@ impl<'a> Transaction<'a> {
         }
     }
 
-    /// Returns the time of this command, which is never before that of an earlier command.
+    /// Returns the time of this command, which is not before that of an earlier one unless it was [set back](crate::dates).
     pub fn time(&self) -> Timestamp {
         self.cell_state.last_applied_at
     }

@@ -259,6 +259,8 @@ pub enum Command {
     ResendReplicas(AccountId, crate::resend::ResendVersions),
     BucketImport(Box<BucketImportCommand>),
     Secret(crate::secrets::SecretCommand),
+    // The following commands require format 16 or later.
+    CorrectDates(Tagged<crate::dates::DateCommand>),
 }
 
 impl Command {

@@ -21,7 +21,7 @@ use bulkhead_raft_store::record::{BodyError, Record, append_unversioned};
 /// rejects it while a member cannot read it.
 fn format_for_command(command: &Command) -> u8 {
     match command {
-        Command::Undo(UndoCommand::BucketHistory(_)) => V16,
+        Command::Undo(UndoCommand::BucketHistory(_)) | Command::CorrectDates(_) => V16,
         Command::CreateBucket { changes, .. } => {
             changes.iter().map(format_for_bucket_change).fold(INDEX_FORMAT_FLOOR, u8::max)
         }

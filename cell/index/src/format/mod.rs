@@ -84,7 +84,7 @@ pub const V14: u8 = 14;
 /// count the bytes actually stored.
 pub const V15: u8 = 15;
 /// Adds the erasure of keys from undo logs, the undo retention of buckets, the permission to read undo logs, bucket
-/// options, and tagged events.
+/// options, tagged events, and the correction of dates in the future.
 pub const V16: u8 = 16;
 /// The newest format that this build reads.
 pub const NEWEST_FORMAT: u8 = V16;
@@ -177,6 +177,7 @@ records! {
 }
 
 tagged_record!(BucketHistory => "the history of a bucket", V16);
+tagged_record!(crate::dates::Redating => "the correction of an account's dates", V16);
 tagged_record!(SweepPosition => "the position of an erasure", V16);
 tagged_record!(BucketOptions => "a bucket's options", V16);
 
@@ -262,9 +263,9 @@ fn format_for_algorithm(algorithm: Option<ChecksumAlgorithm>) -> u8 {
 
 impl Record for CellState {
     const TYPE_NAME: &'static str = "the cell's state";
-    const NEWEST_FORMAT: u8 = V14;
+    const NEWEST_FORMAT: u8 = V16;
 
-    fields_added_later! { |_| V1; feed_count: V9, metering_started_at: V9, non_serving_account_count: V11, undo_logs: V12, has_had_permanent_consumer: V13, has_used_replication: V13, queues: V14, blob_sharing: V14 }
+    fields_added_later! { |_| V1; feed_count: V9, metering_started_at: V9, non_serving_account_count: V11, undo_logs: V12, has_had_permanent_consumer: V13, has_used_replication: V13, queues: V14, blob_sharing: V14, dates: V16 }
 }
 
 impl Record for UndoLog {

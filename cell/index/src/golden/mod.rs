@@ -428,6 +428,7 @@ fn cell_state(usage: Usage) -> CellState {
         has_used_replication: false,
         queues: Default::default(),
         blob_sharing: Default::default(),
+        dates: Default::default(),
     }
 }
 

@@ -21,6 +21,11 @@ pub fn row(released_at: Timestamp, blob: BlobId) -> Row<Segment> {
     Row::new(FAMILY, bytes)
 }
 
+/// The key to seek to in order to read the blobs that were released after `time`.
+pub fn first_key_after(time: Timestamp) -> [u8; 8] {
+    time.0.saturating_add(1).to_be_bytes()
+}
+
 /// Returns the release time and the blob in a key.
 ///
 /// # Errors

@@ -11,12 +11,14 @@
 //! | `0a`, account | empty; exists while a rewind is running |
 //! | `0f`, account | [`UndoLogPosition`], in a copy of the account that has imported a valid undo log |
 //! | `40`, account, bucket name | [`SweepPosition`], while erased records of the bucket are being deleted |
+//! | `48`, account | [`Redating`], while the account may have dates in the future |
 //!
 //! An item consists of its bucket's escaped name, its kind, and its escaped key. The records of a bucket's objects are
 //! therefore sorted by object key.
 
 use super::{Row, accounts, blobs, escaped, key_too_short, mixed_records::MIXED_RECORDS_FAMILY, take_u64};
 use crate::{
+    dates::Redating,
     record::BlobId,
     rewind::Rewind,
     undo::{BlobRefCounts, PreviousValue, UndoItem, UndoLog, bucket_history::SweepPosition, transfer::UndoLogPosition},
@@ -33,10 +35,12 @@ const LATEST_REWIND: u8 = 9;
 const RUNNING_REWIND: u8 = 10;
 const LOG_POSITION: u8 = 15;
 const SWEEP_POSITION: u8 = 0x40;
+const REDATING: u8 = 0x48;
 
-/// Prefixes of the keys of [`log`] and of [`running_rewind_marker`].
+/// Prefixes of the keys of [`log`], [`running_rewind_marker`] and [`redating`].
 pub const LOG_PREFIX: [u8; 1] = [LOG];
 pub const RUNNING_REWIND_PREFIX: [u8; 1] = [RUNNING_REWIND];
+pub const REDATING_PREFIX: [u8; 1] = [REDATING];
 
 pub fn log(account: AccountId) -> Row<UndoLog> {
     Row::new(MIXED_RECORDS_FAMILY, key_with_row_type(LOG, account))
@@ -58,7 +62,11 @@ pub fn sweep_position(account: AccountId, bucket: &str) -> Row<SweepPosition> {
     Row::new(MIXED_RECORDS_FAMILY, accounts::key_with_name(SWEEP_POSITION, account, bucket))
 }
 
-/// Returns the account that follows [`LOG_PREFIX`] or [`RUNNING_REWIND_PREFIX`].
+pub fn redating(account: AccountId) -> Row<Redating> {
+    Row::new(MIXED_RECORDS_FAMILY, key_with_row_type(REDATING, account))
+}
+
+/// Returns the account that follows one of the prefixes above.
 ///
 /// # Errors
 /// Fails if the key is malformed, as do the other parsers in this module.
@@ -93,6 +101,24 @@ pub fn record_for_time_key(account: AccountId, rest: &[u8]) -> Result<(Timestamp
         kind,
         Row::new(MIXED_RECORDS_FAMILY, [&account_prefix(account), item, &time.to_be_bytes()].concat()),
     ))
+}
+
+/// Returns the encoded item and the time in a key of [`previous_value`].
+pub fn parse_record_key(key: &[u8]) -> Result<(&[u8], Timestamp), StoreError> {
+    let item_and_time = key.get(9..).and_then(|rest| rest.split_last_chunk::<8>());
+    let (item, time) = item_and_time.ok_or_else(|| key_too_short(NAME_IN_ERRORS))?;
+    Ok((item, Timestamp(u64::from_be_bytes(*time))))
+}
+
+/// Returns the kind of an encoded item, and the [`previous_value`] and [`by_time`] rows of its record at `time`.
+pub fn record_rows(
+    account: AccountId,
+    item: &[u8],
+    time: Timestamp,
+) -> Result<(u8, Row<PreviousValue>, Row<()>), StoreError> {
+    let time_and_item = [&time.0.to_be_bytes()[..], item].concat();
+    let (_, kind, row) = record_for_time_key(account, &time_and_item)?;
+    Ok((kind, row, Row::new(MIXED_RECORDS_FAMILY, [time_prefix(account), time_and_item].concat())))
 }
 
 /// Given the bytes after [`time_prefix`] in a key of [`by_time`], returns the time, bucket, kind and key.

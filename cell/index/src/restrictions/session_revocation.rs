@@ -1,8 +1,9 @@
 //! Revokes the sessions that were issued while the cell had not yet learnt that their issuer's access was revoked, for
 //! example after a failover. Earlier and later sessions stay valid.
 
-use super::{load, load_restriction_state};
-use bulkhead_model::{AccountId, Timestamp, restrictions::Restriction};
+use super::load;
+use crate::keys;
+use bulkhead_model::{AccountId, Timestamp, clock::is_far_ahead, restrictions::Restriction};
 use bulkhead_raft_store::{StateReader, StoreError};
 
 /// The issuer name that stands for all role sessions that were obtained with a user's temporary credentials.
@@ -21,6 +22,22 @@ pub(crate) fn revocation_entries(issuer: &str, since: Timestamp) -> [Restriction
     [entry_prefix(issuer), format!("{}{}", entry_prefix(issuer), since.0)].map(Restriction::RevokedRoleSessions)
 }
 
+/// Returns the time up to which a restriction revokes sessions, or `None` if there is no such entry. An entry that is
+/// dated in the future revokes those from before the cell applied it, so that new sessions work.
+pub fn revoked_until(
+    view: &dyn StateReader,
+    account: AccountId,
+    restriction: &Restriction,
+) -> Result<Option<Timestamp>, StoreError> {
+    Ok(keys::restrictions::entry(account, restriction).get(view)?.map(|stored| {
+        if is_far_ahead(stored.state.imposed_at, stored.applied_at) {
+            stored.applied_at
+        } else {
+            stored.state.imposed_at
+        }
+    }))
+}
+
 pub fn is_revoked(
     view: &dyn StateReader,
     account: AccountId,
@@ -28,8 +45,8 @@ pub fn is_revoked(
     issued_at: Timestamp,
 ) -> Result<bool, StoreError> {
     let prefix = entry_prefix(issuer);
-    if load_restriction_state(view, account, &Restriction::RevokedRoleSessions(prefix.clone()))?
-        .is_none_or(|latest_entry| latest_entry.imposed_at < issued_at)
+    if revoked_until(view, account, &Restriction::RevokedRoleSessions(prefix.clone()))?
+        .is_none_or(|revoked_until| revoked_until < issued_at)
     {
         return Ok(false);
     }

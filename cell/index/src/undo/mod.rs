@@ -220,6 +220,12 @@ pub fn past_read_rejection_reason(
     let Some(window) = retention_window(view, account)? else {
         return Ok(Some(format!("account {account} has no undo log")));
     };
+    if crate::dates::is_redating(view, account)? {
+        return Ok(Some(format!(
+            "the dates of account {account} are being corrected, because a clock was ahead; try again shortly"
+        )));
+    }
+
     let earliest = window.earliest_time(now);
     let [requested_date, from, to] = [time, earliest, now].map(date::xml_date);
     Ok((!(earliest..=now).contains(&time))

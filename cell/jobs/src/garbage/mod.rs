@@ -112,6 +112,13 @@ impl Job for GarbageCollector {
     type Error = IndexError;
 
     async fn step(&mut self) -> Result<Duration, IndexError> {
+        // After the index's time was set back, new rows come before the cursors.
+        let now = self.cx.index.local_view().last_command_time()?;
+        if self.free_cursor.max(self.delete_cursor).released_at > now {
+            self.free_cursor = GarbagePosition::default();
+            self.delete_cursor = GarbagePosition::default();
+        }
+
         self.free_chunks().await?;
         if self.cx.index.replica().is_leader() {
             self.close_abandoned_epochs().await?;

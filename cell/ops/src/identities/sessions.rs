@@ -209,8 +209,11 @@ impl Session {
         }
 
         if let SessionHolder::Role { id, .. } = &self.holder
-            && load_restriction_state(Restriction::RevokedRoleSessions(id.clone()))?
-                .is_some_and(|revocation| self.issued_at() <= revocation.imposed_at)
+            && session_revocation::revoked_until(
+                view.reader(),
+                self.account,
+                &Restriction::RevokedRoleSessions(id.clone()),
+            )? >= Some(self.issued_at())
         {
             return Ok(true);
         }

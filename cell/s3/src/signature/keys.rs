@@ -226,7 +226,8 @@ impl AccessKeyResolver {
         wall_time: Timestamp,
         deadline: Instant,
     ) -> Result<Signer, Error> {
-        if session.expires_at <= wall_time {
+        // A session from a clock that was ahead would otherwise outlive its duration by as much.
+        if session.expires_at <= wall_time || bulkhead_model::clock::is_far_ahead(session.issued_at(), wall_time) {
             return Err(Code::ExpiredToken.into());
         }
 

@@ -73,7 +73,9 @@ pub fn export_page(
         }
     };
 
-    let Some(window) = undo::window(view, account)? else {
+    // While dates are being corrected, records move to earlier positions in the log.
+    let is_redating = bulkhead_cell_index::dates::is_redating(view, account)?;
+    let Some(window) = undo::window(view, account)?.filter(|_| !is_redating) else {
         return Ok(ExportedUndoPage { transfer_page: None, is_last: true, must_advance_time: false });
     };
     let now = keys::meta::cell_state().get(view)?.unwrap_or_default().last_applied_at;

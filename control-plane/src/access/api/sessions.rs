@@ -59,12 +59,13 @@ pub(super) async fn revoke(
     max_revoked: usize,
 ) -> Result<StatusCode, HttpError> {
     let now = cx.env.clock.wall_time();
-    if read::restrictions(&cx.directory.linearizable_view().await?, None)?.revoked_session_count(now) >= max_revoked {
+    let stored = read::restrictions(&cx.directory.linearizable_view().await?, None)?;
+    if stored.revoked_session_count(now) >= max_revoked {
         return Err(HttpError::conflict(format!("at most {max_revoked} sessions can be revoked in eight days")));
     }
 
     let mut restrictions = Restrictions::default();
-    restrictions.impose(restriction, now);
+    restrictions.impose(restriction, stored.next_time(now));
     cx.directory.propose(MergeRestrictions { account: None, restrictions, must_send_to_cell: false }).await?;
     Ok(StatusCode::NO_CONTENT)
 }

@@ -44,14 +44,13 @@ pub fn merge(changes: &mut ChangeSet<'_>, command: MergeRestrictions) -> ApplyRe
         publish_expulsions(changes, &stored, &merged)?;
         let misuse = revoked_tokens::enforce_revocations(changes, &stored, &merged)?;
         for name in misuse.token_names {
-            merged.impose(Restriction::MisusedToken(name), changes.command_time());
+            merged.impose(Restriction::MisusedToken(name), changes.imposition_time(&merged));
         }
 
         for (account, new_restrictions) in misuse.restrictions_by_account {
             let mut restrictions = read::restrictions(changes.view, Some(account))?;
-            new_restrictions
-                .into_iter()
-                .for_each(|restriction| restrictions.impose(restriction, changes.command_time()));
+            let now = changes.imposition_time(&restrictions);
+            new_restrictions.into_iter().for_each(|restriction| restrictions.impose(restriction, now));
             merge(changes, MergeRestrictions { account: Some(account), restrictions, must_send_to_cell: true })?;
         }
 
@@ -166,9 +165,8 @@ pub fn derive_from_mutations(changes: &mut ChangeSet<'_>) -> Result<(), StoreErr
 
         let stored = restrictions_including_uncommitted(changes, account)?;
         let mut updated = stored.clone();
-        restriction_changes
-            .into_iter()
-            .for_each(|(restriction, is_imposed)| updated.set(restriction, is_imposed, changes.command_time()));
+        let now = changes.imposition_time(&stored);
+        restriction_changes.into_iter().for_each(|(restriction, is_imposed)| updated.set(restriction, is_imposed, now));
         if updated != stored {
             changes.put(keys::META, keys::restrictions(account), &StoredRestrictions(stored.merge(&updated)));
         }
@@ -186,7 +184,7 @@ pub(super) fn reimpose(changes: &mut ChangeSet<'_>, id: AccountId, restriction: 
     }
 
     let mut restrictions = read::restrictions(changes.view, Some(id))?;
-    restrictions.impose(restriction, changes.command_time());
+    restrictions.impose(restriction, changes.imposition_time(&restrictions));
     changes.put(keys::META, keys::restrictions(Some(id)), &StoredRestrictions(restrictions));
 
     let mut account = changes.require_account(id)?;

@@ -49,6 +49,7 @@ pub async fn impose(
     new_restrictions: Vec<Restriction>,
     now: Timestamp,
 ) -> Result<(), DirectoryError> {
+    let now = read::restrictions(&directory.local_view(), Some(account))?.next_time(now);
     let mut entries = Restrictions::default();
     new_restrictions.into_iter().for_each(|restriction| entries.impose(restriction, now));
     merge_into_directory(directory, account, None, &entries).await.map(drop)

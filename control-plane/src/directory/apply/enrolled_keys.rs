@@ -75,7 +75,7 @@ fn revoke(changes: &mut ChangeSet<'_>, address: IpAddr) -> ApplyResult {
 
     let mut restrictions = read::restrictions(changes.view, None)?;
     for (digest, _) in enrolled {
-        restrictions.impose(Restriction::RevokedHostKey(digest), changes.command_time());
+        restrictions.impose(Restriction::RevokedHostKey(digest), changes.imposition_time(&restrictions));
     }
     changes.put(keys::META, keys::restrictions(None), &StoredRestrictions(restrictions));
     changes.audit_action("RevokeMachine".into(), format!("machine {address}"));

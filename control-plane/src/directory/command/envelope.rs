@@ -40,7 +40,7 @@ pub fn variant_name(value: &impl Serialize) -> String {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(bound = "C: DirectoryCommand")]
 pub struct CommandEnvelope<C = Command> {
-    /// The proposer's wall-clock time. The directory's time never goes backwards.
+    /// The proposer's wall-clock time. An earlier one than the directory's does not set that back.
     pub time: Timestamp,
     #[serde(with = "prefixed")]
     pub command: C,

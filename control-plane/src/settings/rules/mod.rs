@@ -59,7 +59,8 @@ pub fn next_step(rollout: &SettingRollout, now: Timestamp, health_of: impl Fn(&C
     let is_wave_end = *target != SettingTarget::Fleet
         || waves::wave_boundaries(updated_cells.len() + remaining_cells.len()).any(|end| end == updated_cells.len());
     if is_wave_end && !updated_cells.is_empty() {
-        if now < rollout.last_step_at.plus(Duration::from_secs(rollout.bake_seconds)) {
+        let bake_ends_at = rollout.last_step_at.plus(Duration::from_secs(rollout.bake_seconds));
+        if now < bake_ends_at && !bulkhead_model::clock::is_far_ahead(rollout.last_step_at, now) {
             return NextStep::Bake;
         }
         if let Some(unobserved) = updated_cells.iter().find(|updated| health_of(&updated.cell) == CellHealth::Unknown) {

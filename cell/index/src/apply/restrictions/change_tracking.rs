@@ -145,11 +145,11 @@ pub fn derive_restrictions(transaction: &mut Transaction<'_>, change_source: Cha
         changes.entry(account).or_default().extend(account_changes);
     }
 
-    let now = transaction.time();
     for (account, changes) in changes
         .into_iter()
         .filter(|(account, account_changes)| !account.is_reserved_for_testing() && !account_changes.is_empty())
     {
+        let now = super::imposition_time(transaction, account)?;
         let epoch = restrictions::epoch_for_new_restrictions(transaction.view_before_command(), account)?;
         update(transaction, account, |account_restrictions| {
             withdrawals::record_changes(account_restrictions, &changes, now);

@@ -154,12 +154,20 @@ pub(super) fn update(
     Ok(())
 }
 
+/// Returns the time for the account's new restrictions. See [`Restrictions::next_time`].
+fn imposition_time(transaction: &Transaction<'_>, account: AccountId) -> Result<Timestamp, StoreError> {
+    if transaction.cell_format < crate::format::V16 {
+        return Ok(transaction.time());
+    }
+    Ok(restrictions::load(transaction.view_before_command(), account)?.next_time(transaction.time()))
+}
+
 pub(super) fn impose(
     transaction: &mut Transaction<'_>,
     account: AccountId,
     new_restrictions: impl IntoIterator<Item = Restriction>,
 ) -> Result<(), StoreError> {
-    let now = transaction.time();
+    let now = imposition_time(transaction, account)?;
     update(transaction, account, |account_restrictions| {
         new_restrictions.into_iter().for_each(|restriction| account_restrictions.impose(restriction, now))
     })
@@ -196,7 +204,7 @@ fn merge(transaction: &mut Transaction<'_>, account: AccountId, incoming: &Restr
         &all_restrictions,
     )?);
     for restriction in implied_restrictions {
-        incoming.impose(restriction, transaction.time());
+        incoming.impose(restriction, imposition_time(transaction, account)?);
         transaction.put(keys::restrictions::unreported_changes_marker(account), &());
     }
 

@@ -158,7 +158,7 @@ pub(super) fn impose_bucket_restriction(
     let now = transaction.time();
     let row = keys::restrictions::entry(account, &restriction);
     let Some(existing) = transaction.get(&row)? else {
-        return update(transaction, account, |account_restrictions| account_restrictions.impose(restriction, now));
+        return super::impose(transaction, account, [restriction]);
     };
 
     // Update the existing entry directly. This case is frequent and adds no entry, so there is no need to load all

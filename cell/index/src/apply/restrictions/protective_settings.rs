@@ -334,13 +334,13 @@ fn track_safeguards(transaction: &mut Transaction<'_>, name: &str, old_bucket: &
     let new_bucket = transaction.get(&keys::buckets::by_name(name))?.ok_or(Rejection::NoSuchBucket)?;
     let old_access = keys::buckets::access(old_bucket.id).get(transaction.view_before_command())?.unwrap_or_default();
     let new_access = transaction.get(&keys::buckets::access(old_bucket.id))?.unwrap_or_default();
-    let now = transaction.time();
 
     for safeguard in BucketSafeguard::ALL {
         let is_on = safeguard.is_on(&new_bucket, &new_access);
         let has_new_retention_period = safeguard == BucketSafeguard::DefaultRetention
             && new_bucket.mode.object_lock != old_bucket.mode.object_lock;
         if has_new_retention_period || is_on != safeguard.is_on(old_bucket, &old_access) {
+            let now = super::imposition_time(transaction, old_bucket.owner)?;
             update(transaction, old_bucket.owner, |account_restrictions| {
                 safeguard.record_setting(account_restrictions, name, is_on, epoch, now)
             })?;

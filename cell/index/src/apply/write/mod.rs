@@ -222,6 +222,7 @@ impl BucketWriter<'_, '_> {
             object_ref,
             object.version().id,
         )?;
+        super::dates::track_date(self.transaction, self.bucket_state.owner, object.modified_at)?;
         self.on_new_object(object_ref, &object, ContentSource::New(body))?;
         if is_newest {
             self.transaction.put(objects::row(self.bucket, key), &object);

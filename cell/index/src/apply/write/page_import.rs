@@ -33,6 +33,7 @@ impl BucketWriter<'_, '_> {
     /// Stores or deletes rows so that they match the source.
     pub fn import_rows(&mut self, rows: Vec<RowChange>, page_blobs: &mut PageBlobs) -> ApplyResult<()> {
         let mut page_changes = PageChanges {
+            account: self.bucket_state.owner,
             bucket: self.bucket,
             usage_change: &mut self.usage_change,
             old_references: vec![],
@@ -51,6 +52,7 @@ pub(in crate::apply) fn decode_error_to_rejection<E>(_: E) -> Rejection {
 
 /// The changes that the rows of one page make to a bucket's usage and blob references.
 struct PageChanges<'w> {
+    account: AccountId,
     bucket: BucketId,
     usage_change: &'w mut UsageChange,
     /// The blob references of the rows that the page replaces or deletes. The same blob can occur several times.
@@ -120,10 +122,14 @@ impl PageChanges<'_> {
                 let source_blobs =
                     import::source_blobs((&object.layout, object.len), object.manifest.as_deref(), origin_blob_ids)?;
                 self.collect_blobs(is_new_value, &key, (&object.layout, source_blobs), origin_blob_ids.is_some());
+                if is_new_value {
+                    crate::apply::dates::track_date(transaction, self.account, object.modified_at)?;
+                }
                 (object.version().id, object.version().name, object.len)
             }
         };
 
+        crate::apply::dates::track_version_id(transaction, id);
         self.count_usage(Usage { bytes, objects: 1 }, is_new_value);
         if let Some(pointer) = versions::pointer(self.bucket, &key, name).filter(|_| family == versions::FAMILY) {
             update_pointer(transaction, pointer, id, is_new_value)?;

@@ -6,7 +6,7 @@
 
 use super::ObjectRef;
 use crate::{
-    apply::{ApplyResult, blobs, locks, transaction::Transaction},
+    apply::{ApplyResult, blobs, dates, locks, transaction::Transaction},
     bookkeeping::BucketState,
     command::{DeleteResult, Rejection},
     keys::{
@@ -19,6 +19,7 @@ use crate::{
     version::{ClientVersionId, DeleteMarker, Version, VersionId, VersionName, Versioning},
     version_lookup::{self, StoredVersion},
 };
+use bulkhead_model::Timestamp;
 
 /// The result of preparing a key for a new version.
 pub(super) struct NewVersion {
@@ -37,6 +38,7 @@ pub(super) fn prepare_new_version(
     current: Option<&Object>,
 ) -> ApplyResult<NewVersion> {
     let versioning = state.mode.versioning;
+    let written_at = time_for_new_version(transaction, versioning, object_ref, current)?;
     let removed_usage = match current {
         Some(current) if versioning == Versioning::Never => {
             return Ok(NewVersion {
@@ -63,9 +65,29 @@ pub(super) fn prepare_new_version(
     };
 
     state.version_counter += 1;
-    let id = VersionId::new(transaction.time(), state.version_counter);
+    let id = VersionId::new(written_at, state.version_counter);
     let name = if versioning == Versioning::Suspended { VersionName::Null } else { VersionName::Own };
     Ok(NewVersion { version: Some(Version { id, name }), removed_usage })
+}
+
+/// Returns the time in the id of a key's next version. It is the present, unless a wrong clock has given the key's
+/// newest version a later one.
+fn time_for_new_version(
+    transaction: &Transaction<'_>,
+    versioning: Versioning,
+    object_ref: ObjectRef<'_>,
+    current: Option<&Object>,
+) -> ApplyResult<Timestamp> {
+    let now = transaction.time();
+    if versioning == Versioning::Never || transaction.cell_state.dates.latest_version_time <= now {
+        return Ok(now);
+    }
+
+    let newest_version = match current {
+        Some(current) => Some(current.version()),
+        None => newest_delete_marker(transaction, object_ref)?,
+    };
+    Ok(newest_version.map_or(now, |version| version.id.written_at().max(now)))
 }
 
 /// Prepares a key for a version that already has an id (a replica or an unsent write), and ensures that later writes
@@ -80,10 +102,11 @@ pub(super) fn prepare_version_with_given_id(
     if state.mode.versioning != Versioning::Enabled {
         return Err(Rejection::InvalidImport.into());
     }
-    if transaction.time() < id.written_at() {
+    if transaction.time() < id.written_at() && !dates::is_from_wrong_clock(transaction, id.written_at()) {
         return Err(Rejection::ClockBehind.into());
     }
 
+    dates::track_version_id(transaction, id);
     state.version_counter = state.version_counter.max(id.number());
     let row = objects::row(object_ref.bucket, object_ref.key);
     let Some(current) = transaction.get(&row)? else {
