@@ -8,7 +8,7 @@
 //!                               └──► chunks ◄────────────┘
 //! ```
 
-mod standalone;
+pub mod standalone;
 
 pub use standalone::release_startup_reserve;
 

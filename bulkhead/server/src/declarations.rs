@@ -22,7 +22,7 @@ use bulkhead_model::{
     AccountId, Epoch,
     api::{control_plane::AccountState, declarations::DeclarationStatus},
 };
-use bulkhead_service::Env;
+use bulkhead_service::{Env, server_upgrade};
 use std::{collections::BTreeSet, convert::Infallible};
 use tokio::{sync::watch, time::sleep};
 
@@ -159,7 +159,16 @@ impl<'a> Declarations<'a> {
         let mut errors = self.environment.errors.clone();
         if let Some(credentials) = &self.environment.root_credentials {
             match root_account::apply(&self.api, self.host_dir, credentials).await {
-                Ok(difference) => differences.extend(difference),
+                Ok(difference) => {
+                    if let Some(earlier) = &mut self.state.earlier_variables {
+                        // Release 0.1.0 would set other credentials again, even revoked ones.
+                        earlier.root_credentials_digest = Some(credentials.earlier_digest(self.host_dir)?);
+                        if difference.is_none() {
+                            earlier.root_key_ids = [credentials.access_key_id.clone()].into();
+                        }
+                    }
+                    differences.extend(difference);
+                }
                 Err(error) => errors.push(format!("{error:#}")),
             }
         }
@@ -175,6 +184,14 @@ impl<'a> Declarations<'a> {
             (Some(_), None) | (None, _) => Report::default(),
         };
 
+        if let (Some(earlier), Some(buckets)) = (&mut self.state.earlier_variables, &self.environment.default_buckets)
+            && root.is_some()
+            && report.error.is_none()
+        {
+            earlier.bucket_access = buckets.iter().map(|(name, access)| (name.clone(), Some(*access))).collect();
+        }
+        self.state.save(self.host_dir)?;
+
         if self.buckets_pass == Pass::Check {
             differences.extend(report.changes.drain(..).map(|change| format!("not applied yet: {change}")));
         }
@@ -184,7 +201,8 @@ impl<'a> Declarations<'a> {
         Ok(report)
     }
 
-    /// Release 0.1.0 recorded in `server.json` what it had applied of the variables.
+    /// Release 0.1.0 recorded in `server.json` what it had applied of the variables. That record is kept up to date for
+    /// as long as the server can return to that release.
     async fn convert_earlier_state(&mut self, root: &Account) -> anyhow::Result<()> {
         let Some(earlier) = &self.state.earlier_variables else { return Ok(()) };
         root_account::mark_keys(&self.api, root.account_id, &earlier.root_key_ids).await?;
@@ -198,7 +216,9 @@ impl<'a> Declarations<'a> {
             bail!("cannot record the default buckets: {error}");
         }
 
-        self.state.earlier_variables = None;
+        if server_upgrade::unfinished().is_none() {
+            self.state.earlier_variables = None;
+        }
         Ok(self.state.save(self.host_dir)?)
     }
 

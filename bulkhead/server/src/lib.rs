@@ -13,9 +13,11 @@ mod environment;
 mod lifecycle;
 mod limits;
 mod parts;
+mod repair;
 mod restore;
 mod root_account;
 mod start_message;
+mod trial;
 mod working_overrides;
 
 use bulkhead_cell_limits::{BLOCKING_THREADS_MAX, DISK_CLOSE_TIMEOUT};
@@ -36,10 +38,15 @@ pub fn main(options: ServerOptions, logs_json: bool, console_factory: ConsoleFac
 fn run(options: ServerOptions, logs_json: bool, console_factory: ConsoleFactory) -> anyhow::Result<()> {
     let runtime =
         tokio::runtime::Builder::new_multi_thread().max_blocking_threads(BLOCKING_THREADS_MAX).enable_all().build()?;
+    let dir = options.dir.clone();
+    if options.repair {
+        return runtime.block_on(repair::run(&dir));
+    }
+
     let result = runtime.block_on(lifecycle::run(options, logs_json, console_factory));
     runtime.shutdown_timeout(DISK_CLOSE_TIMEOUT);
 
-    match result? {
+    match result.map_err(|error| repair::explain_failure(&dir, error))? {
         StopReason::Signal | StopReason::RemovedFromFleet => Ok(()),
         StopReason::Reconfigured => Err(restart_process().context("cannot restart with the new configuration")),
     }

@@ -9,7 +9,7 @@ use crate::{
     environment::Environment,
     limits::{DECLARATIONS_WAIT, PART_READY_TIMEOUT, RETRY_PAUSE, WAIT_LOG_INTERVAL},
     parts::Parts,
-    start_message, working_overrides,
+    start_message, trial, working_overrides,
 };
 use anyhow::{Context as _, bail, ensure};
 use bulkhead_agent::node_files;
@@ -163,6 +163,10 @@ impl Server {
             data_dir::initialise(&host_dir, &node)?;
         }
 
+        // A new control plane starts in the newest format.
+        let has_way_back = !is_new && (is_in_fleet || database_dir.try_exists()?);
+        trial::begin(&host_dir, has_way_back, options.hold_upgrade)?;
+
         let is_stopped = matches!(node_action(&desired_state, &node), Some(NodeAction::Stop | NodeAction::Remove));
         let has_node = !is_stopped && node_dir.try_exists()?;
         if has_node {
@@ -195,6 +199,8 @@ impl Server {
         if let Some(node) = parts.node.as_ref().filter(|_| is_restoring) {
             wait_for_node(node).await?;
         }
+
+        trial::finish_when_due(parts.has_newest_formats(), &self.env);
 
         let mut agent = Agent::new(&self.layout, &configs, &self.env)?;
         agent.is_new = !state.is_set_up;

@@ -21,3 +21,8 @@ pub const DECLARATIONS_WAIT: Duration = Duration::from_secs(30);
 pub const DECLARATION_RETRY_PAUSE: Duration = Duration::from_secs(2);
 /// How often the server looks whether an account that its declarations depend on has changed its state.
 pub const ACCOUNT_POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+/// How often a server with an unfinished upgrade checks its health.
+pub const UPGRADE_CHECK_INTERVAL: Duration = Duration::from_secs(5);
+/// How much healthy time it counts before it saves the total.
+pub const UPGRADE_SAVE_INTERVAL: Duration = Duration::from_secs(60);

@@ -74,6 +74,11 @@ impl Parts {
         Ok(config)
     }
 
+    /// Whether the parts that are running store their data in this build's newest formats.
+    pub fn has_newest_formats(&self) -> bool {
+        self.node.as_ref().is_none_or(bulkhead_cell::node::Node::has_newest_format)
+    }
+
     pub fn router(&self) -> Option<&RunningRouter> {
         self.router.as_ref()
     }

@@ -11,10 +11,13 @@ use bulkhead_cli::{
     declarations::{Declaration, secret_digest},
     unattended::{SecretState, fetch_secret_state},
 };
-use bulkhead_control_plane::{directory::rules::standalone::ROOT_ACCOUNT_NAME, secrets};
+use bulkhead_control_plane::{
+    directory::rules::standalone::ROOT_ACCOUNT_NAME, provision::fleet_key::FleetKey, secrets,
+};
 use bulkhead_hosting::{
     files::write_atomically,
     host_dir::{self, HostDir},
+    protocol::{FleetSecret, standalone_cell},
 };
 use bulkhead_model::{
     AccessKeyId, AccountId, AccountLimits,
@@ -42,6 +45,12 @@ impl Credentials {
         let credentials = Self { access_key_id: user.parse()?, secret: SecretAccessKey(password) };
         credentials.to_request().validate().map_err(|reason| anyhow!(reason))?;
         Ok(credentials)
+    }
+
+    /// The digest by which release 0.1.0 knows that it has applied these credentials.
+    pub fn earlier_digest(&self, host_dir: &HostDir) -> anyhow::Result<String> {
+        let label = format!("root credentials\n{}\n{}", self.access_key_id, self.secret.0);
+        Ok(FleetKey::read(&host_dir.secret_file(FleetSecret::FleetKey))?.stable_digest(&standalone_cell(), &label))
     }
 
     fn to_request(&self) -> SetKey {

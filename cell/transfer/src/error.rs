@@ -11,8 +11,8 @@ use bulkhead_transfer::{call::TransferFailure, response::FailureWithCode, ticket
 #[derive(Debug, thiserror::Error)]
 pub enum TransferError {
     #[error(
-        "the account uses features that this cell's storage format {0} lacks; upgrade all its nodes, and check \
-         `bulkhead rollout status`"
+        "the account uses features that this cell's storage format {0} lacks; upgrade all its nodes, and finish the \
+         upgrade as `bulkhead rollout status` describes"
     )]
     StorageFormatTooOld(u8),
     #[error(

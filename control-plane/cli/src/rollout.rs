@@ -301,6 +301,10 @@ fn progress_amount(rollout: &BuildRollout) -> ProgressAmount {
 }
 
 fn format_status(status: &RolloutStatus) -> String {
+    if let Some(upgrade) = &status.server_upgrade {
+        return format!("Upgrade: {}.\n", upgrade.description);
+    }
+
     let last_rollout =
         status.rollout.as_ref().map_or_else(|| "No rollout has been started.\n".to_owned(), describe_rollout);
     let build_rows = status.processes_by_build.iter().map(|(build, names)| {

@@ -33,6 +33,12 @@ pub struct ServerOptions {
     pub overwrite: bool,
     #[command(flatten)]
     pub restore: RestoreOptions,
+    /// Do not finish an upgrade after a week of healthy running, but wait for `bulkhead rollout finish`.
+    #[arg(long, env = "BULKHEAD_HOLD_UPGRADE", value_parser = clap::builder::FalseyValueParser::new())]
+    pub hold_upgrade: bool,
+    /// Repair a damaged or missing log of the stopped server, say what may be lost, and exit.
+    #[arg(long)]
+    pub repair: bool,
     /// Permanent address at which hosts that join reach this server.
     #[arg(long, env = "BULKHEAD_FLEET_ADDRESS", value_name = "IP")]
     pub fleet_address: Option<IpAddr>,

@@ -26,16 +26,18 @@ pub struct ServerState {
     /// Whether the last start had `--file`.
     #[serde(default)]
     pub has_fleet_file: bool,
-    /// Present until the server has converted it.
+    /// Present until the upgrade from release 0.1.0 is finished, because that release needs it.
     #[serde(flatten)]
     pub earlier_variables: Option<EarlierVariables>,
 }
 
-/// What release 0.1.0 had applied of the server's variables.
+/// What has been applied of the server's variables, as release 0.1.0 records it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EarlierVariables {
     /// The ids of the root keys that the server may have created.
     pub root_key_ids: BTreeSet<AccessKeyId>,
+    /// A keyed hash of the root credentials that were last applied.
+    pub root_credentials_digest: Option<String>,
     /// The anonymous access of each default bucket. `None` if a change was incomplete.
     pub bucket_access: BTreeMap<String, Option<AnonymousAccess>>,
 }

@@ -2,6 +2,7 @@
 
 use super::{
     command::DeclarationCommand,
+    plan::{self, RecordFile},
     read,
     record::{DeclarationId, ProblemRecord},
 };
@@ -45,10 +46,23 @@ fn parse_id(name: String, ScopeQuery { account }: ScopeQuery) -> Result<Declarat
     Ok(DeclarationId { account, name })
 }
 
-async fn is_writable(cx: &Context) -> Result<bool, HttpError> {
+/// Where the records are.
+enum Storage {
+    Directory,
+    File(RecordFile),
+    /// Until an upgrade or a recovery has finished.
+    Unavailable,
+}
+
+async fn storage(cx: &Context) -> Result<Storage, HttpError> {
     let fleet = directory::read::fleet(&cx.directory.linearizable_view().await?)?;
-    let is_recovering = fleet.is_some_and(|fleet| fleet.recovery != RecoveryState::NotRecovering);
-    Ok(!is_recovering && cx.directory.wait_for_gate(upgrade::DECLARATIONS).await)
+    if fleet.is_some_and(|fleet| fleet.recovery != RecoveryState::NotRecovering) {
+        return Ok(Storage::Unavailable);
+    }
+    if let Some(file) = plan::record_file(cx).await? {
+        return Ok(Storage::File(file));
+    }
+    Ok(if cx.directory.wait_for_gate(upgrade::DECLARATIONS).await { Storage::Directory } else { Storage::Unavailable })
 }
 
 async fn show(
@@ -57,13 +71,18 @@ async fn show(
     QueryParams(scope): QueryParams<ScopeQuery>,
 ) -> ApiResult<AppliedItems> {
     let id = parse_id(name, scope)?;
-    if !is_writable(&cx).await? {
-        return Ok(Json(AppliedItems::default()));
-    }
+    let file_record = match storage(&cx).await? {
+        Storage::Directory => None,
+        Storage::File(file) => Some(file.items(&id)),
+        Storage::Unavailable => return Ok(Json(AppliedItems::default())),
+    };
 
     // An outdated directory would make old changes look new.
     cx.require_directory_verified().await?;
-    let record = read::items(&cx.directory.linearizable_view().await?, &id)?;
+    let record = match file_record {
+        Some(record) => record,
+        None => read::items(&cx.directory.linearizable_view().await?, &id)?,
+    };
     Ok(Json(AppliedItems { is_known: record.is_complete, is_writable: true, items: record.items }))
 }
 
@@ -74,13 +93,15 @@ async fn update(
     JsonBody(UpdateAppliedItems { updates, has_more }): JsonBody<UpdateAppliedItems>,
 ) -> Result<StatusCode, HttpError> {
     let id = parse_id(name, scope)?;
-    if !is_writable(&cx).await? {
-        return Err(HttpError::conflict(
-            "a declaration cannot be recorded until the upgrade or the recovery has finished; see `bulkhead health`",
-        ));
+    match storage(&cx).await? {
+        Storage::Directory => cx.propose(DeclarationCommand::UpdateDeclaredItems { id, updates, has_more }).await?,
+        Storage::File(file) => file.update_items(&cx, id, updates, has_more).await?,
+        Storage::Unavailable => {
+            return Err(HttpError::conflict(
+                "a declaration cannot be recorded until the upgrade or the recovery has finished; see `bulkhead health`",
+            ));
+        }
     }
-
-    cx.directory.propose(DeclarationCommand::UpdateDeclaredItems { id, updates, has_more }).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
@@ -92,7 +113,9 @@ async fn set_status(
 ) -> Result<StatusCode, HttpError> {
     let id = parse_id(name, scope)?;
     let problem = to_problem(&status);
-    if read::problem(&cx.directory.linearizable_view().await?, &id)? != problem {
+    if let Some(file) = plan::record_file(&cx).await? {
+        file.set_problem(&cx, id, problem).await?;
+    } else if read::problem(&cx.directory.linearizable_view().await?, &id)? != problem {
         cx.directory.propose(DeclarationCommand::SetDeclarationProblem { id, problem }).await?;
     }
     Ok(StatusCode::NO_CONTENT)

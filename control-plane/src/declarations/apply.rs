@@ -12,7 +12,7 @@ use crate::{
         format::V14,
         keys, read,
     },
-    limits::declarations::{DECLARATION_BYTES_MAX, DECLARATIONS_PER_SCOPE_MAX},
+    limits::declarations::DECLARATIONS_PER_SCOPE_MAX,
 };
 use bulkhead_model::AccountId;
 use bulkhead_raft_store::StoreError;
@@ -22,19 +22,7 @@ pub fn run(changes: &mut ChangeSet<'_>, command: DeclarationCommand) -> ApplyRes
         DeclarationCommand::UpdateDeclaredItems { id, updates, has_more } => {
             let key = require_room(changes, &id, ITEMS_PREFIX)?;
             let mut record = items(changes.view, &id)?;
-            record.is_complete |= !has_more;
-            for (item, value) in updates {
-                match value {
-                    Some(value) => record.items.insert(item, value),
-                    None => record.items.remove(&item),
-                };
-            }
-
-            if record.items.iter().map(|(item, value)| item.len() + value.len()).sum::<usize>() > DECLARATION_BYTES_MAX
-            {
-                let reason = "the declaration has too many items; divide them between several accounts".into();
-                return Err(Rejection::Conflict { reason }.into());
-            }
+            record.update(updates, has_more).map_err(|reason| Rejection::Conflict { reason })?;
             changes.put(keys::META, key, &record);
         }
         DeclarationCommand::SetDeclarationProblem { id, problem: Some(problem) } => {

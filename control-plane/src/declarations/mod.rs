@@ -4,6 +4,7 @@
 pub mod api;
 pub mod apply;
 pub mod command;
+pub mod plan;
 pub mod read;
 pub mod record;
 #[cfg(test)]

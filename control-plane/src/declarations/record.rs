@@ -1,7 +1,7 @@
 //! The stored records of declarations, and their keys in [`META`](crate::directory::keys::META).
 
-use crate::directory::format::V14;
-use bulkhead_model::{AccountId, tagged_record};
+use crate::{directory::format::V14, limits::declarations::DECLARATION_BYTES_MAX};
+use bulkhead_model::{AccountId, api::declarations::ItemUpdates, tagged_record};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
@@ -35,6 +35,25 @@ pub fn scope_prefix(prefix: &str, account: Option<AccountId>) -> String {
 pub struct ItemsRecord {
     pub is_complete: bool,
     pub items: BTreeMap<String, String>,
+}
+
+impl ItemsRecord {
+    /// # Errors
+    /// Fails if the record has become too large to be stored.
+    pub fn update(&mut self, updates: ItemUpdates, has_more: bool) -> Result<(), String> {
+        self.is_complete |= !has_more;
+        for (item, value) in updates {
+            match value {
+                Some(value) => self.items.insert(item, value),
+                None => self.items.remove(&item),
+            };
+        }
+
+        if self.items.iter().map(|(item, value)| item.len() + value.len()).sum::<usize>() > DECLARATION_BYTES_MAX {
+            return Err("the declaration has too many items; divide them between several accounts".into());
+        }
+        Ok(())
+    }
 }
 
 /// Exists while the fleet differs from a declaration, or while the declaration cannot be applied.

@@ -69,3 +69,5 @@ pub const SYNTHETIC_LOAD_OBJECT_BYTES: [usize; 2] = [1 << 10, 32 << 10];
 /// A cell that is closed because its build has not been proven for its blueprint still counts as free capacity for this
 /// long. This leaves time to start a rollout before another cell is stamped automatically.
 pub const UNPROVEN_BUILD_GRACE: Duration = Duration::from_secs(60);
+/// How long `rollout finish` waits for a standalone server to switch to the new formats.
+pub const FORMAT_SWITCH_TIMEOUT: Duration = Duration::from_secs(10);

@@ -50,6 +50,11 @@ impl FleetKey {
         self.0.all().map(|key| hmac(key, "bulkhead host configuration")).collect()
     }
 
+    /// Returns a keyed digest of `text` that no rotation changes.
+    pub fn stable_digest(&self, cell: &CellId, text: &str) -> String {
+        hex::encode(hmac(self.0.all().next_back().expect("a parsed file has a key"), &cell_label(cell, text)))
+    }
+
     fn token(&self, label: &str) -> String {
         SecretFile { retired: Vec::new(), ..self.derive(label) }.to_text()
     }

@@ -3,7 +3,7 @@
 use super::{
     command::RolloutCommand,
     plan::{list_processes, plan_trial_cell},
-    rules,
+    rules, standalone,
 };
 use crate::{
     context::Context,
@@ -31,12 +31,13 @@ use crate::{
     },
 };
 use axum::{Json, extract::State};
-use bulkhead_api::endpoints::rollouts::{self as endpoints, RolloutStatus, StartRollout};
+use bulkhead_api::endpoints::rollouts::{self as endpoints, RolloutStatus, ServerUpgradeStatus, StartRollout};
 use bulkhead_hosting::{
     builds::{self, BuildInfo, FormatRange},
     host_dir::HostDir,
 };
 use bulkhead_model::CellId;
+use bulkhead_service::server_upgrade::{self, ServerUpgrade};
 use futures::future::join_all;
 use http::StatusCode;
 use std::collections::{BTreeMap, BTreeSet};
@@ -48,8 +49,8 @@ pub fn routes(routes: Routes) -> Routes {
         .add(endpoints::START, start)
         .add(endpoints::PAUSE, |cx| propose_command(cx, RolloutCommand::PauseRollout))
         .add(endpoints::RESUME, |cx| propose_command(cx, RolloutCommand::ResumeRollout))
-        .add(endpoints::ROLL_BACK, |cx| propose_command(cx, RolloutCommand::RollBackRollout))
-        .add(endpoints::FINISH, |cx| propose_command(cx, RolloutCommand::FinishRollout))
+        .add(endpoints::ROLL_BACK, roll_back)
+        .add(endpoints::FINISH, finish)
 }
 
 /// Streams the executable of a build to a machine that downloads it.
@@ -99,7 +100,25 @@ async fn status(State(cx): State<Context>) -> ApiResult<RolloutStatus> {
         unproven_cells: unproven,
         builds_parent_dir: provisioner.builds_parent_dir(),
         can_share_hosts: cx.provisioner.host_provisioner().is_some(),
+        server_upgrade: server_upgrade::current()
+            .map(|upgrade| ServerUpgradeStatus { is_finished: upgrade.is_finished(), description: upgrade.describe() }),
     }))
+}
+
+async fn finish(State(cx): State<Context>) -> ApiResult<RolloutStatus> {
+    let Some(upgrade) = server_upgrade::current() else {
+        return propose_command(State(cx), RolloutCommand::FinishRollout).await;
+    };
+    standalone::finish_upgrade(&cx, upgrade).await?;
+    status(State(cx)).await
+}
+
+async fn roll_back(State(cx): State<Context>) -> ApiResult<RolloutStatus> {
+    match server_upgrade::current().map(ServerUpgrade::is_finished) {
+        Some(true) => Err(HttpError::conflict("the server's upgrade is finished, so it cannot be undone")),
+        Some(false) => Err(HttpError::conflict("to undo the upgrade, stop the server and start the previous program")),
+        None => propose_command(State(cx), RolloutCommand::RollBackRollout).await,
+    }
 }
 
 async fn propose_command(State(cx): State<Context>, command: RolloutCommand) -> ApiResult<RolloutStatus> {

@@ -6,4 +6,5 @@ pub mod command;
 pub mod controller;
 mod plan;
 pub mod rules;
+mod standalone;
 pub mod synthetic_load;

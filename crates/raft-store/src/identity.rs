@@ -8,6 +8,7 @@
 use crate::{
     handle::OpenError,
     limits::{LOCK_POLL_INTERVAL, LOCK_WAIT_MAX},
+    log_repair::REPLACEMENT_ADVICE,
     open::open_error,
     store::files,
 };
@@ -89,8 +90,7 @@ pub(crate) fn load_incarnation(dir: &Path, node: NodeId) -> Result<Option<u64>, 
 
     let log_files = files::list_dir(&dir.join("log")).unwrap_or_default();
     if !dir.join("state").join("CURRENT").exists() || !log_files.iter().any(|file| file.extension().is_some()) {
-        let reason = "has lost this node's log or state: replace the node under a new id";
-        return Err(OpenError(format!("{} {reason}", dir.display())));
+        return Err(OpenError(format!("{} has lost this node's log or state{REPLACEMENT_ADVICE}", dir.display())));
     }
     Ok(Some(incarnation))
 }

@@ -22,9 +22,12 @@ pub fn current_build() -> &'static str {
 /// The name of a marker file. If it exists next to a program, a rollout may still roll back that program's build.
 pub const ON_TRIAL_FILE: &str = "on-trial";
 
-/// Returns whether [`ON_TRIAL_FILE`] exists next to the running program. The result is not cached. Returns true if the
-/// check fails.
+/// Returns whether [`ON_TRIAL_FILE`] exists next to the running program, or, in a standalone server, whether its
+/// [upgrade](crate::server_upgrade) is unfinished. The result is not cached. Returns true if the check fails.
 pub fn is_on_trial() -> bool {
+    if let Some(upgrade) = crate::server_upgrade::current() {
+        return !upgrade.is_finished();
+    }
     std::env::current_exe().and_then(|program| program.with_file_name(ON_TRIAL_FILE).try_exists()).unwrap_or(true)
 }
 

@@ -26,6 +26,7 @@ pub mod limits;
 pub mod open_files;
 pub mod reload;
 pub mod secret_file;
+pub mod server_upgrade;
 pub mod settings;
 pub mod shutdown;
 pub mod simulated_machine;

@@ -142,3 +142,6 @@ pub const INJECTED_BUG_LEAKING_REQUESTS_MAX: u64 = 4_096;
 /// The minimum and maximum backoff of a background job. The pause doubles with each consecutive failure.
 pub const JOB_RETRY_DELAY_MIN: Duration = Duration::from_millis(250);
 pub const JOB_RETRY_DELAY_MAX: Duration = Duration::from_secs(5);
+
+/// The healthy running time after which the upgrade of a standalone server finishes by itself.
+pub const UPGRADE_HEALTHY_TIME: Duration = Duration::from_hours(7 * 24);

@@ -49,4 +49,15 @@ pub struct RolloutStatus {
     /// Whether the fleet runs on hosts, where a trial cell can share hosts with other cells.
     #[serde(default)]
     pub can_share_hosts: bool,
+    /// Set by a standalone server, which is upgraded by a restart.
+    #[serde(default)]
+    pub server_upgrade: Option<ServerUpgradeStatus>,
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
+pub struct ServerUpgradeStatus {
+    /// False while starting the previous program undoes the upgrade.
+    pub is_finished: bool,
+    /// What waits for the upgrade, and when it finishes.
+    pub description: String,
 }

@@ -140,6 +140,7 @@ pub async fn create(
         )));
     }
 
+    crate::declarations::plan::begin_account(&cx, account).await;
     tracing::info!(%account, %cell, "account created");
     let created_account = CreatedAccount {
         account_id: account,

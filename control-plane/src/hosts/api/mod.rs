@@ -155,6 +155,12 @@ async fn create_invitation(
 async fn check_standalone_server(cx: &Context) -> Result<Vec<String>, HttpError> {
     let view = cx.directory.linearizable_view().await?;
     let Some((_, server)) = read::hosts::standalone_server(&view)? else { return Ok(Vec::new()) };
+    // Hosts would switch to the new formats, and nothing could be undone by restarting the server.
+    if bulkhead_service::server_upgrade::unfinished().is_some() {
+        return Err(HttpError::conflict(
+            "no host can join until the server's upgrade is finished; run `bulkhead rollout finish` first",
+        ));
+    }
     if server.address.is_loopback() {
         return Err(HttpError::conflict(
             "no host can join, because the server has no fleet address; restart it with `--fleet-address IP`, using \

@@ -31,6 +31,9 @@ use std::{
     path::{Path, PathBuf},
 };
 
+/// Ends the error of a node that cannot start with its log. It does not apply to the only node of a group.
+pub const REPLACEMENT_ADVICE: &str = "; replace the node under a new id";
+
 /// What [`repair_offline`] has done.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RepairedLog {
@@ -103,8 +106,7 @@ impl ClosedReplica {
                 return Ok(false);
             }
             return Err(OpenError(format!(
-                "cannot open the log: {damage}, and a vote or acknowledged entries may be lost; replace the node under \
-                 a new id"
+                "cannot open the log: {damage}, and a vote or acknowledged entries may be lost{REPLACEMENT_ADVICE}"
             )));
         };
 
