@@ -185,14 +185,11 @@ def test_the_runbook_for_a_lost_fleet_rebuilds_it_from_the_backups(fleet):
     runbook = Runbook(
         "Everything is lost", new, {"/var/backups/bulkhead/accounts": fleet.backups, "backup.key": fleet.backup_key}
     )
-    runbook.step(1)
-    stored = runbook.step(2)
-    assert all(name in stored for name in accounts)
-    runbook.step(3)
+    restored = runbook.step(1)
     for name, (account, bodies) in accounts.items():
+        assert name in restored
         account.on(new).assert_holds(name, bodies)
-    runbook.step(4)
-    runbook.step(5)
+    runbook.step(2)
+    runbook.step(3)
     wait("a healthy fleet", lambda: new.run("health"))
-    runbook.step(6)
     runbook.assert_finished()

@@ -130,3 +130,18 @@ def test_rehearsal_changes_nothing_in_the_target(original):
     rehearsal.start("--file", original.fleet_file)
     rehearsal.stop()
     assert files_in(original.backups) == before and not next_target.exists()
+
+
+@pytest.mark.release
+@pytest.mark.unstarted
+def test_init_restores_a_lost_server_onto_three_hosts(hosts, original):
+    root = original.root()
+    original.run("recovery-file", "save", original.recovery_file)
+    original.stop()
+
+    hosts.init("--restore", original.recovery_file, "--file", original.fleet_file)
+    root.on(hosts).assert_holds("data", original.bodies)
+    assert WEBHOOK_HOST in hosts.run("setting", "show", "cell.webhook-hosts").stdout
+    wait_for_health(hosts, "2 of 2 accounts backed up", asks_for_file=False)
+    assert original.backups in hosts.recovery_file.read_text()
+    assert "backup-key" in hosts.run("secret", "rotate", "--all").stdout

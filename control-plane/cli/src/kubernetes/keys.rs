@@ -226,7 +226,10 @@ pub async fn save_recovery_file(pod: &Pod) -> Result<String, CliError> {
     }
 
     state.set(pod, RECOVERY_FILE_KEY, text).await?;
-    Ok(format!("Saved {RECOVERY_FILE_KEY} in Secret {}-state. Keep a copy outside the cluster.", pod.release))
+    Ok(format!(
+        "Saved {RECOVERY_FILE_KEY} in Secret {}-state. To keep a copy outside the cluster, use `bulkhead recovery-file save -`.",
+        pod.release
+    ))
 }
 
 #[cfg(test)]
