@@ -4,7 +4,10 @@ use anyhow::{Context as _, bail, ensure};
 use bulkhead_agent::{node_files, secrets::describe_certificate};
 use bulkhead_api::CellNode;
 use bulkhead_cli::fleet_secrets;
-use bulkhead_control_plane::{limits::hosts::TLS_CERTIFICATE_RENEWAL_MARGIN, provision::fleet_key::FleetKey};
+use bulkhead_control_plane::{
+    limits::hosts::{TLS_CERTIFICATE_RENEWAL_MARGIN, TLS_CERTIFICATE_VALIDITY_DAYS},
+    provision::fleet_key::FleetKey,
+};
 use bulkhead_hosting::{
     bootstrap::BootstrapMode,
     files::{create_private_dir, to_toml, write_if_changed, write_if_missing},
@@ -20,6 +23,7 @@ use std::{
     fs::{self, File, TryLockError},
     net::IpAddr,
     path::Path,
+    time::Duration,
 };
 
 const REGION: &str = "us-east-1";
@@ -129,7 +133,12 @@ pub fn update_identity(
     let is_changed = host_dir.load_identity()?.as_ref() != Some(&identity);
     let renewal_time = clock.machine_time().plus(TLS_CERTIFICATE_RENEWAL_MARGIN / 2);
     let certificate = describe_certificate(&host_dir.mutual_tls_files().certificate);
-    if !is_new && (is_changed || certificate.is_none_or(|certificate| certificate.expires_at < renewal_time)) {
+    // A certificate that lasts longer than a new one comes from a clock that was ahead, and may not be valid yet.
+    let latest_expiry =
+        clock.machine_time().plus(Duration::from_hours(24 * u64::from(TLS_CERTIFICATE_VALIDITY_DAYS) + 1));
+    let is_usable =
+        certificate.is_some_and(|certificate| (renewal_time..=latest_expiry).contains(&certificate.expires_at));
+    if !is_new && (is_changed || !is_usable) {
         fleet_secrets::issue_certificate(host_dir, &identity.name, address)?;
     }
     if is_changed {

@@ -182,7 +182,10 @@ impl TransferService {
 
         let (current, last_write_at) = match view.version(&bucket, &key, None)? {
             Some(StoredVersion::Current(current)) => (Some(current.clone()), Some(current.modified_at)),
-            Some(StoredVersion::DeleteMarker(marker)) => (None, Some(marker.id.written_at())),
+            Some(StoredVersion::DeleteMarker(marker)) => {
+                let now = self.node.env.clock.wall_time();
+                (None, Some(marker.id.written_at()).filter(|time| !bulkhead_model::clock::is_far_ahead(*time, now)))
+            }
             Some(StoredVersion::Noncurrent(_)) | None => (None, None),
         };
 

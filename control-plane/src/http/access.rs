@@ -82,10 +82,18 @@ impl Authenticator {
     }
 
     /// Issues an operator session in exchange for the request's permanent API token.
-    pub fn exchange_token_for_session(&self, headers: &HeaderMap) -> Result<CreatedSession, HttpError> {
+    pub fn exchange_token_for_session(
+        &self,
+        headers: &HeaderMap,
+        revocations: &bulkhead_model::restrictions::Restrictions,
+    ) -> Result<CreatedSession, HttpError> {
         let caller =
             self.authenticate(headers, AccessRequirements { allows_sessions: false, ..AccessRequirements::READ })?;
-        Ok(self.tokens.sessions.issue_for_api_token(caller, &token_digest(bearer_token(headers)?.as_bytes())))
+        Ok(self.tokens.sessions.issue_for_api_token(
+            caller,
+            &token_digest(bearer_token(headers)?.as_bytes()),
+            revocations,
+        ))
     }
 
     /// Authenticates a host. A host's token starts with the host's name.

@@ -161,7 +161,9 @@ fn store_restored(
         None => write::newest_delete_marker(transaction, object_ref)?.map(|marker| marker.id.written_at()),
     };
 
-    if last_written_at >= Some(restore_started_at) {
+    // A delete marker keeps a date from a wrong clock, which says nothing about when it was written.
+    if last_written_at.filter(|time| !super::dates::is_from_wrong_clock(transaction, *time)) >= Some(restore_started_at)
+    {
         return Ok(());
     }
 

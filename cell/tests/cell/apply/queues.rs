@@ -289,6 +289,26 @@ fn new_copy_drops_messages_of_previous_copy() {
 }
 
 #[test]
+fn messages_from_a_clock_that_was_ahead_keep_their_delays() {
+    let mut test_index = index_with_queues();
+    test_index.time = START_TIME.plus(super::dates::JUMP);
+    test_index.run_ok(send_command(1, None));
+    assert_eq!(id_bytes(&receive(&mut test_index, "work")), [1]);
+    test_index.run_ok(send_command(2, None));
+    test_index.run_ok(send_command(3, Some(20)));
+
+    test_index.time = START_TIME;
+    super::dates::correct_dates(&mut test_index);
+    advance_time(&mut test_index, 1);
+
+    for (seconds, expected) in [(0, 2), (19, 3), (10, 1)] {
+        advance_time(&mut test_index, seconds);
+        assert_eq!(id_bytes(&receive(&mut test_index, "work")), [expected]);
+    }
+    assert_eq!(stored_id_bytes(&test_index).len(), 3);
+}
+
+#[test]
 fn restored_messages_get_full_retention_period() {
     let mut source = index_with_queues();
     let mut target = target_cell();

@@ -31,12 +31,13 @@ pub async fn create(
     body: Body,
 ) -> Result<(StatusCode, Json<CreatedSession>), HttpError> {
     let deadline = cx.env.clock.now() + SIGN_IN_TIMEOUT;
+    let revocations = read::restrictions(&cx.directory.local_view(), None)?;
     let session = match read_request(body, deadline).await?.id_token {
-        None => authenticator.exchange_token_for_session(&headers)?,
+        None => authenticator.exchange_token_for_session(&headers, &revocations)?,
         Some(_) if headers.contains_key(header::AUTHORIZATION) => {
             return Err(HttpError::bad_request("send either an Authorization header or id_token, but not both"));
         }
-        Some(id_token) => authenticator.tokens.sessions.issue_for_id_token(&id_token, deadline).await?,
+        Some(id_token) => authenticator.tokens.sessions.issue_for_id_token(&id_token, &revocations, deadline).await?,
     };
 
     tracing::info!(who = session.name, role = %session.role, "an operator signed in");

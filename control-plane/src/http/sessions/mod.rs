@@ -83,12 +83,17 @@ impl Sessions {
     }
 
     /// Issues a session to a caller who has presented the API token with this digest.
-    pub fn issue_for_api_token(&self, caller: Caller, digest: &str) -> CreatedSession {
-        self.issue(caller, RoleSource::Token { fingerprint: self.fingerprint(digest) })
+    pub fn issue_for_api_token(&self, caller: Caller, digest: &str, revocations: &Restrictions) -> CreatedSession {
+        self.issue(caller, RoleSource::Token { fingerprint: self.fingerprint(digest) }, revocations)
     }
 
     /// Verifies an ID token, and issues a session to the person that it identifies.
-    pub async fn issue_for_id_token(&self, id_token: &str, deadline: Instant) -> Result<CreatedSession, HttpError> {
+    pub async fn issue_for_id_token(
+        &self,
+        id_token: &str,
+        revocations: &Restrictions,
+        deadline: Instant,
+    ) -> Result<CreatedSession, HttpError> {
         let sso = self.sso.as_ref().ok_or_else(|| {
             HttpError::unprocessable(
                 "single sign-on is not enabled for operators; configure [sso] on the control plane",
@@ -103,7 +108,7 @@ impl Sessions {
         self.id_token_verifier.verify(None, &AllowedHosts::AnyHttpsOrLoopback, &token, deadline).await?;
 
         let (caller, membership) = sso.identify(&token.claims)?;
-        Ok(self.issue(caller, RoleSource::Sso(membership)))
+        Ok(self.issue(caller, RoleSource::Sso(membership), revocations))
     }
 
     /// Authenticates a session token. `lookup_token_digest` returns the digest of the API token with a given name,
@@ -117,7 +122,9 @@ impl Sessions {
         let session_error = |reason: &str| HttpError::unauthorized_with_reason(format!("{reason}; sign in again"));
         let Payload { name, role, expires, role_source, issued } =
             self.verify_payload(token).ok_or_else(|| session_error("the session is invalid"))?;
-        if expires <= self.clock.wall_time() {
+        // A session from a clock that was ahead would otherwise outlive its lifetime by as much.
+        let now = self.clock.wall_time();
+        if expires <= now || bulkhead_model::clock::is_far_ahead(expires, now.plus(self.lifetime)) {
             return Err(session_error("the session has expired"));
         }
 
@@ -145,9 +152,16 @@ impl Sessions {
         Ok(Caller { name, role })
     }
 
-    fn issue(&self, Caller { name, role }: Caller, role_source: RoleSource) -> CreatedSession {
-        let issued = self.clock.wall_time();
-        let expires = issued.plus(self.lifetime);
+    fn issue(
+        &self,
+        Caller { name, role }: Caller,
+        role_source: RoleSource,
+        revocations: &Restrictions,
+    ) -> CreatedSession {
+        let now = self.clock.wall_time();
+        // The session must count as newer than every revocation, even one that is dated in the future.
+        let issued = revocations.next_time(now);
+        let expires = now.plus(self.lifetime);
         let payload = serde_json::to_vec(&Payload { name: name.clone(), role, expires, role_source, issued });
         let payload = BASE64.encode(payload.expect("the payload has only string keys"));
         let mac = BASE64.encode(hmac::sign(&self.signing_key(), payload.as_bytes()));

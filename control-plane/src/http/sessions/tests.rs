@@ -121,7 +121,11 @@ impl TestIdentityProvider {
         let signature = BASE64.encode(self.key.sign(&SystemRandom::new(), signing_input.as_bytes()).expect("signed"));
         let deadline = self.env.clock.now() + Duration::from_secs(60);
         self.sessions_of_node("a", Some(self.config.clone()))
-            .issue_for_id_token(&format!("{signing_input}.{signature}"), deadline)
+            .issue_for_id_token(
+                &format!("{signing_input}.{signature}"),
+                &bulkhead_model::restrictions::Restrictions::default(),
+                deadline,
+            )
             .await
     }
 }

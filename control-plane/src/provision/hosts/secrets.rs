@@ -86,7 +86,8 @@ impl HostProvisioner {
         (name, host): (&HostName, &HostRecord),
         report: &HostReport,
     ) -> Result<DueCertificates, ProvisionError> {
-        let renewal_time = self.clock.machine_time().plus(TLS_CERTIFICATE_RENEWAL_MARGIN);
+        // A clock that has jumped renews nothing.
+        let renewal_time = self.clock.expiry_time().plus(TLS_CERTIFICATE_RENEWAL_MARGIN);
         let own_role = self.own_role(host);
         let Some(own) = &report.certificate else {
             let is_due = report.certificate_expires_at.is_some_and(|expires_at| expires_at < renewal_time);

@@ -19,6 +19,7 @@ mod renewal;
 mod replacement;
 mod report;
 mod revocation;
+mod verification_time;
 pub mod x509;
 
 pub use identity::CertificateAuthority;

@@ -4,7 +4,9 @@ use super::{
     ClientTls, RevokedKeys, TlsConfig, TlsError, crypto_provider, expiry,
     identity::{self, PemFiles},
     renewal::RenewableCertificates,
-    replacement, x509,
+    replacement,
+    verification_time::VerificationTime,
+    x509,
 };
 use crate::{
     access::{Identity, Role},
@@ -70,16 +72,17 @@ impl Generation {
     ) -> Result<Self, TlsError> {
         let certified_key = Arc::new(files.validated_identity(config, listen_addresses, clock)?);
         let own_info = expiry::chain_expiry_info(TlsPurpose::ProcessIdentity, &config.certificate, &certified_key.cert);
+        let time = Arc::new(VerificationTime::new(clock, own_info.as_ref().map(|info| info.expires_at)));
         let certificates = own_info.into_iter().chain(files.ca_expiry_info(config)).collect();
 
         let resolver = Arc::new(SingleCertAndKey::from(Arc::clone(&certified_key)));
         let roots = Arc::new(files.roots(config)?);
         let client_verifier = identity::client_verifier(&config.ca, &roots)?;
-        let server = ServerConfig::builder_with_provider(crypto_provider())
+        let server = ServerConfig::builder_with_details(crypto_provider(), Arc::<VerificationTime>::clone(&time))
             .with_safe_default_protocol_versions()?
             .with_client_cert_verifier(Arc::clone(&client_verifier))
             .with_cert_resolver(resolver.clone());
-        let client = ClientConfig::builder_with_provider(crypto_provider())
+        let client = ClientConfig::builder_with_details(crypto_provider(), time)
             .with_safe_default_protocol_versions()?
             .with_root_certificates(roots)
             .with_client_cert_resolver(resolver);

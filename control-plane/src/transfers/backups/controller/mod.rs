@@ -73,7 +73,7 @@ impl TaskPool for BackupController {
             return Ok(Vec::new());
         }
 
-        self.due_backups.update(&cx.directory, config.target_set_at)?;
+        self.due_backups.update(&cx.directory, &config, cx.env.clock.wall_time())?;
         let is_new_round = self
             .current_round
             .is_none_or(|(revision, started_at)| revision != config.revision || now >= started_at + DUE_CHECK_INTERVAL);
@@ -158,7 +158,7 @@ async fn back_up(cx: &Context, account: AccountId) -> Result<(), BackupError> {
 
     let started_at = cx.env.clock.wall_time();
     let Some((target, record)) =
-        config.target.clone().zip(record.filter(|record| due_at(config.target_set_at, record) <= started_at))
+        config.target.clone().zip(record.filter(|record| due_at(&config, record, started_at) <= started_at))
     else {
         return Ok(());
     };

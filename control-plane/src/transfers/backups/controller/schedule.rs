@@ -15,20 +15,26 @@ use crate::{
     },
 };
 use bulkhead_api::{BackupPoint, BackupRestoreRequest, BackupScope, RestoreKind};
-use bulkhead_model::{AccountId, Timestamp};
+use bulkhead_model::{AccountId, Timestamp, clock::is_far_ahead};
 use bulkhead_raft_store::StoreError;
 use bulkhead_worker::{
     backups::repository::{BackupError, days},
     limits::backups::DUE_CHECK_INTERVAL,
 };
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, time::Duration};
 
-/// Returns when the account's next backup is due. `target_set_at` is the time at which the backup target was set. An
-/// account whose backups are stopped is due at once, so that the controller deletes its backup record.
-pub(super) fn due_at(target_set_at: Timestamp, BackupRecord { backup, is_stopped, .. }: &BackupRecord) -> Timestamp {
+/// Returns when the account's next backup is due. An account whose backups are stopped is due at once, so that the
+/// controller deletes its backup record. So is one that was last backed up or scheduled by a clock that was ahead.
+pub(super) fn due_at(config: &BackupConfig, record: &BackupRecord, now: Timestamp) -> Timestamp {
+    let BackupRecord { backup, is_stopped, .. } = record;
     let is_in_old_target =
-        backup.last_error.is_none() && backup.last_backup.as_ref().is_some_and(|last| last.at < target_set_at);
-    if *is_stopped || is_in_old_target { Timestamp(0) } else { backup.due_at }
+        |last: &BackupPoint| last.at < config.target_set_at && !is_far_ahead(config.target_set_at, now);
+    let must_repeat = backup.last_error.is_none()
+        && backup.last_backup.as_ref().is_some_and(|last| is_in_old_target(last) || is_far_ahead(last.at, now));
+    let is_beyond_interval = config.target.as_ref().is_some_and(|target| {
+        is_far_ahead(backup.due_at, now.plus(Duration::from_hours(target.interval_hours.into())))
+    });
+    if *is_stopped || must_repeat || is_beyond_interval { Timestamp(0) } else { backup.due_at }
 }
 
 /// The backups of all accounts, by due time.
@@ -36,6 +42,7 @@ pub(super) struct DueBackups {
     backup_tracker: ChangeTracker,
     schedule: TimeOrderedMap<AccountId, Timestamp>,
     target_set_at: Timestamp,
+    updated_at: Timestamp,
     /// The accounts whose backups have already been started in this scheduling round. They are skipped, so that an
     /// account that stays due does not keep the others waiting.
     started_this_round: BTreeSet<AccountId>,
@@ -48,14 +55,23 @@ impl Default for DueBackups {
             backup_tracker,
             schedule: TimeOrderedMap::default(),
             target_set_at: Timestamp(0),
+            updated_at: Timestamp(0),
             started_this_round: BTreeSet::new(),
         }
     }
 }
 
 impl DueBackups {
-    pub(super) fn update(&mut self, directory: &Directory, target_set_at: Timestamp) -> Result<(), StoreError> {
-        if std::mem::replace(&mut self.target_set_at, target_set_at) != target_set_at {
+    pub(super) fn update(
+        &mut self,
+        directory: &Directory,
+        config: &BackupConfig,
+        now: Timestamp,
+    ) -> Result<(), StoreError> {
+        let has_clock_gone_back = is_far_ahead(std::mem::replace(&mut self.updated_at, now), now);
+        if std::mem::replace(&mut self.target_set_at, config.target_set_at) != config.target_set_at
+            || has_clock_gone_back
+        {
             self.backup_tracker.reset();
         }
 
@@ -64,10 +80,8 @@ impl DueBackups {
                 TableChange::Reset => self.schedule = TimeOrderedMap::default(),
                 TableChange::Row { key, value } => {
                     let record: Option<BackupRecord> = value.map(format::decode).transpose()?;
-                    self.schedule.set(
-                        read::parse_text_id("a backup", key)?,
-                        record.map(|record| due_at(target_set_at, &record)),
-                    );
+                    self.schedule
+                        .set(read::parse_text_id("a backup", key)?, record.map(|record| due_at(config, &record, now)));
                 }
             }
 
@@ -213,7 +227,8 @@ impl BackupMaintenance {
             if failure.is_some() { DRILL_RETRY_PAUSE } else { days(target.drill_interval_days) }
         };
         let is_before_next_drill = config.last_drill.is_some_and(|(last_drill_at, failure)| {
-            cx.env.clock.wall_time() < last_drill_at.plus(drill_interval(&failure))
+            let now = cx.env.clock.wall_time();
+            now < last_drill_at.plus(drill_interval(&failure)) && !is_far_ahead(last_drill_at, now)
         });
         if is_before_next_drill || !self.backup_tracker.take_has_changed(&cx.directory) {
             return Ok(Vec::new());
@@ -270,7 +285,7 @@ mod tests {
         let account = fixture.create_account("ada").await;
         let now = fixture.cx.env.clock.wall_time().plus(DUE_CHECK_INTERVAL);
         let take = |due: &mut DueBackups, now| {
-            due.update(&fixture.cx.directory, Timestamp(0)).expect("readable");
+            due.update(&fixture.cx.directory, &BackupConfig::default(), now).expect("readable");
             due.take_due(now, 2, |_| false)
         };
 

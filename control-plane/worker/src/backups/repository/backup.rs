@@ -4,7 +4,7 @@
 use super::{BackupError, BackupRepository, Chain, ChainHandle, HistoryEvent, days, signatures::SIGNED_MARKER};
 use crate::limits::workers::CLOCK_AHEAD_MAX;
 use bulkhead_api::{BackupPoint, BackupProgress};
-use bulkhead_model::Timestamp;
+use bulkhead_model::{Timestamp, clock::is_far_ahead};
 use bulkhead_service::fail_point::FailPoint;
 use bulkhead_transfer::{CellClient, backup, call::Call};
 use futures::future::BoxFuture;
@@ -51,8 +51,11 @@ pub async fn back_up(
         // A worker may have completed a full backup while the control plane was down. Detect this, so that the full
         // backup is not repeated.
         let is_new_unrecorded_chain = started_at >= source.due_at && Some(&name) > source.last_recorded_chain.as_ref();
-        let needs_full_backup =
-            source.needs_full_backup || started_at.plus(days(repository.target.full_interval_days)) <= now;
+        // A chain that a clock that was ahead has started is ended, because its age is unknown.
+        let started_at = repository.chain_start_time(account, &name, started_at).await?;
+        let needs_full_backup = source.needs_full_backup
+            || started_at.plus(days(repository.target.full_interval_days)) <= now
+            || is_far_ahead(started_at, now);
         let has_current_key = name.ends_with(&repository.keys.chain_name_suffix());
         let chain = Chain::load(repository, account, name).await?;
         let must_end_chain = needs_full_backup && !is_new_unrecorded_chain && !chain.backup_points().is_empty()

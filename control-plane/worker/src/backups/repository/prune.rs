@@ -2,9 +2,24 @@
 //! after a newer one has been read back from the target.
 
 use super::{BackupError, BackupRepository, Chain, ChainMarker, days};
-use bulkhead_model::AccountId;
+use bulkhead_model::{AccountId, Timestamp, clock::is_far_ahead};
 
 impl BackupRepository {
+    /// Returns when a chain was started. That is `time_in_name`, unless that is in the future: names must sort in the
+    /// order of the chains, so they stay there after a clock was ahead. The chain's first backup then tells.
+    pub(super) async fn chain_start_time(
+        &self,
+        account: AccountId,
+        name: &str,
+        time_in_name: Timestamp,
+    ) -> Result<Timestamp, BackupError> {
+        if !is_far_ahead(time_in_name, self.env.clock.wall_time()) {
+            return Ok(time_in_name);
+        }
+        let chain = Chain::load(self, account, name.to_owned()).await?;
+        Ok(chain.backup_points().first().map_or(time_in_name, |point| point.at))
+    }
+
     /// Removes the chains before `current_chain` whose backups have all expired. A chain's retention period begins when
     /// the next chain starts. `verify` reads the chain back.
     ///
@@ -18,7 +33,14 @@ impl BackupRepository {
         verify: impl FnOnce(Chain) -> F,
     ) -> Result<(), BackupError> {
         let cutoff = self.env.clock.wall_time().minus(days(self.target.keep_days));
-        let chains = self.list_chains(account).await?;
+        let mut chains = self.list_chains(account).await?;
+        // No chain has started later than its successor, whatever a wrong clock has written.
+        let mut successor_started_at = Timestamp(u64::MAX);
+        for (name, started_at) in chains.iter_mut().rev() {
+            *started_at = self.chain_start_time(account, name, *started_at).await?.min(successor_started_at);
+            successor_started_at = *started_at;
+        }
+
         let chains_with_successors = chains.iter().zip(chains.iter().skip(1));
         let expired_paths: Vec<_> = chains_with_successors
             .filter(|((name, _), (_, next_started_at))| name.as_str() < current_chain && *next_started_at <= cutoff)
