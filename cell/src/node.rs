@@ -128,8 +128,19 @@ impl Node {
     /// # Errors
     /// Fails if the stored state cannot be opened, or if a listen address is in use.
     pub fn start(config: Config, env: Env, metrics: Metrics) -> BoxFuture<'static, Result<Self, StartError>> {
+        Self::start_with_jobs_after(config, env, metrics, std::future::ready(()).boxed())
+    }
+
+    /// Like [`Node::start`], but no job sends or deletes anything until `condition` has resolved.
+    pub fn start_with_jobs_after(
+        config: Config,
+        env: Env,
+        metrics: Metrics,
+        condition: BoxFuture<'static, ()>,
+    ) -> BoxFuture<'static, Result<Self, StartError>> {
         // Box the future, so that it is compiled once here and not again in every program that polls it.
-        Self::open_and_serve(config, env, metrics, None).boxed()
+        // Box the future, so that it is compiled once here and not again in every program that polls it.
+        Self::open_and_serve(config, env, metrics, None, condition).boxed()
     }
 
     /// Like [`Node::start`], but on a [simulated machine](bulkhead_service::simulated_machine).
@@ -138,7 +149,8 @@ impl Node {
         env: Env,
         disks: SimulatedDisks,
     ) -> BoxFuture<'static, Result<Self, StartError>> {
-        Self::open_and_serve(config, env, Metrics::without_global_recorder(), Some(disks)).boxed()
+        let metrics = Metrics::without_global_recorder();
+        Self::open_and_serve(config, env, metrics, Some(disks), std::future::ready(()).boxed()).boxed()
     }
 
     async fn open_and_serve(
@@ -146,6 +158,7 @@ impl Node {
         env: Env,
         metrics: Metrics,
         disks: Option<SimulatedDisks>,
+        job_condition: BoxFuture<'static, ()>,
     ) -> Result<Self, StartError> {
         let config_file = &config.file;
         let transport = TransportSecurity::open_as(
@@ -189,7 +202,8 @@ impl Node {
         let job_runner = bulkhead_cell_jobs::create_runner(admission.clone(), env.clone());
         startup_reserve_job.into_iter().for_each(|job| job_runner.start(job));
 
-        let index_job_runner = job_runner.after(replica.wait_for_floor_format());
+        let index_job_runner =
+            job_runner.after(futures::future::join(replica.wait_for_floor_format(), job_condition).map(drop));
         let node_context = with_journals(node_context, &config, &index_job_runner)?;
         let purge_requests = PurgeRequests::default();
         let maintenance_jobs = maintenance_jobs(&config, &node_context, &job_state, &purge_requests);

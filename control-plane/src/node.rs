@@ -14,7 +14,7 @@ use crate::{
     config::EnrolmentConfig,
     context::{
         Context, cell_monitor::CellMonitor, config::SnapshotConfig, directory_verification::DirectoryVerification,
-        health::HealthState, process_reports::ProcessReportTracker,
+        health::HealthState, process_reports::ProcessReportTracker, target_claims::TargetClaimState,
     },
     directory::Directory,
     dispatch::{ControlPlaneLocation, Dispatcher},
@@ -47,8 +47,12 @@ use crate::{
     settings::controller::SettingsController,
     transfers::{
         backups::controller::{
-            BackupController, damage::ObjectRepairController, expiry::BackupExpiryController,
-            restriction_export::RestrictionExporter, restriction_import::RestrictionImporter,
+            BackupController,
+            claims::{ClaimController, PauseDetectionJob},
+            damage::ObjectRepairController,
+            expiry::BackupExpiryController,
+            restriction_export::RestrictionExporter,
+            restriction_import::RestrictionImporter,
             target_checks::TargetCheckJob,
         },
         moves::controller::MoveController,
@@ -117,6 +121,8 @@ pub struct Node {
     replica: Replica,
     metrics: Metrics,
     outdated_copy_detector: OutdatedCopyDetector,
+    target_claims: TargetClaimState,
+    target_claims: TargetClaimState,
     /// The HTTP servers, in the order in which they are shut down.
     servers: Vec<ServerHandle>,
 }
@@ -190,6 +196,10 @@ impl Node {
 
         let cell_admin =
             CellAdminClient::new(directory.clone(), provisioner.cell_tokens(), transport.clone(), env.clone());
+        let target_claims =
+            TargetClaimState::open(&config.data, bulkhead_hosting::protocol::is_standalone_az(&config.az));
+        let target_claims =
+            TargetClaimState::open(&config.data, bulkhead_hosting::protocol::is_standalone_az(&config.az));
         let cx = Context {
             transfer_dispatcher: new_transfer_dispatcher(&config, &directory, &cell_admin, &provisioner, &env),
             cell_admin,
@@ -208,6 +218,8 @@ impl Node {
             env: env.clone(),
             node_id: config.node,
             running_backups: Default::default(),
+            target_claims: target_claims.clone(),
+            target_claims: target_claims.clone(),
             controller_wakeup: Arc::new(Notify::new()),
             job_runner,
             directory_verification: DirectoryVerification::default(),
@@ -237,6 +249,8 @@ impl Node {
             replica,
             metrics,
             outdated_copy_detector,
+            target_claims,
+            target_claims,
             servers: enrolment_server.into_iter().chain([api_server, peer_server]).collect(),
         })
     }
@@ -244,6 +258,18 @@ impl Node {
     /// Returns the metrics of the process, including the fleet's gauges.
     pub fn metrics(&self) -> Metrics {
         self.metrics.clone()
+    }
+
+    /// Resolves when a standalone server has compared itself with its backup target and applied the revocations that it
+    /// lacks, or has given up waiting for the target.
+    pub fn wait_for_target_comparison(&self) -> BoxFuture<'static, ()> {
+        self.target_claims.clone().wait_for_start().boxed()
+    }
+
+    /// Resolves when a standalone server has compared itself with its backup target and applied the revocations that it
+    /// lacks, or has given up waiting for the target.
+    pub fn wait_for_target_comparison(&self) -> BoxFuture<'static, ()> {
+        self.target_claims.clone().wait_for_start().boxed()
     }
 
     /// Waits until the node can no longer run, and returns the reason.
@@ -481,6 +507,8 @@ fn start_jobs(
     job_runner.start(CellObserverJob::new(cx.clone()));
     job_runner.start(HealthCheckJob(cx.clone()));
     job_runner.start(TargetCheckJob::new(cx.clone()));
+    job_runner.start(PauseDetectionJob(cx.clone()));
+    job_runner.start(PauseDetectionJob(cx.clone()));
     job_runner.start(HeadroomGaugeJob(headroom_controller.clone(), BTreeSet::new()));
     if let Some(config) = snapshots {
         job_runner.start(SnapshotJob(cx.clone(), config));
@@ -513,6 +541,8 @@ fn start_jobs(
     cx.start_controller(CellRecoveryController::new(cx.clone()));
     cx.start_per_cell_controller(ExpelledWritesSaver(cx.clone()));
     cx.start_per_cell_controller(FreshnessMarkerWriter::new(cx.clone()));
+    cx.start_controller(ClaimController::new(cx.clone()));
+    cx.start_controller(ClaimController::new(cx.clone()));
     cx.start_controller(RestrictionImporter::new(cx.clone()));
     cx.start_controller(RestrictionExporter::new(cx.clone()));
     cx.start_controller(BackupExpiryController::new(cx.clone()));

@@ -5,7 +5,7 @@ use crate::configs::ConfigFile;
 use anyhow::{Context as _, anyhow};
 use bulkhead_router::{RunningRouter, console::ConsoleFactory};
 use bulkhead_service::{Env, config, isolation::Isolation, telemetry::Metrics};
-use futures::future::select_all;
+use futures::future::{BoxFuture, ready, select_all};
 use std::{future::pending, net::SocketAddr, sync::Arc};
 
 pub struct Parts {
@@ -47,10 +47,28 @@ impl Parts {
         Ok(())
     }
 
+    /// Resolves when the server knows whether it is an older copy, or has given up waiting for its backup target.
+    pub fn wait_for_target_comparison(&self) -> BoxFuture<'static, ()> {
+        match &self.control_plane {
+            Some(control_plane) => control_plane.wait_for_target_comparison(),
+            None => Box::pin(ready(())),
+        }
+    }
+
+    /// Resolves when the server knows whether it is an older copy, or has given up waiting for its backup target.
+    pub fn wait_for_target_comparison(&self) -> BoxFuture<'static, ()> {
+        match &self.control_plane {
+            Some(control_plane) => control_plane.wait_for_target_comparison(),
+            None => Box::pin(ready(())),
+        }
+    }
+
     pub async fn start_node(&mut self, file: &ConfigFile) -> anyhow::Result<()> {
         let config = bulkhead_cell::config::Config::load(file.write()?)?;
         self.node_address = Some(config.file.s3);
-        let start = bulkhead_cell::node::Node::start(config, self.new_env(), self.metrics.clone());
+        let comparison = self.wait_for_target_comparison();
+        let start =
+            bulkhead_cell::node::Node::start_with_jobs_after(config, self.new_env(), self.metrics.clone(), comparison);
         self.node = Some(start.await.context("the node failed to start")?);
         Ok(())
     }

@@ -37,6 +37,12 @@ pub struct AuditFileContents {
     pub last_sequence: u64,
     /// The entries that match the request's filters.
     pub entries: Vec<AuditEntry>,
+    /// Whether a test copy of the fleet wrote the file, whose entries therefore do not count.
+    #[serde(default)]
+    pub is_disowned: bool,
+    /// Whether a test copy of the fleet wrote the file, whose entries therefore do not count.
+    #[serde(default)]
+    pub is_disowned: bool,
 }
 
 /// A gap or a sign of tampering in the audit log or its backup.

@@ -143,6 +143,8 @@ problem_kinds! {
     NodeDown = "node-down",
     NodeNotReady = "node-waits",
     NodeWiped = "node-wiped",
+    OlderCopy = "older-copy",
+    OlderCopy = "older-copy",
     OperationStuck = "operation-stuck",
     ProbesFailing = "probes-fail",
     QueuesFull = "queues-full",

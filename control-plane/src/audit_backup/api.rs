@@ -34,18 +34,20 @@ async fn list_files(
     numbers.truncate(AUDIT_FILES_PER_RESPONSE);
     let raw_files = try_join_all(numbers.iter().map(|number| repository.read_audit_file(*number))).await?;
 
-    let files = numbers.into_iter().zip(raw_files).map(|(number, raw_file)| AuditFile {
-        number,
-        contents: AuditFileRecord::decode(&raw_file).map(|record| to_contents(record, &filter)),
-        digest: raw_file.digest,
-    });
-    Ok(Json(AuditFilePage { fleet, now: cx.env.clock.wall_time(), files: files.collect() }))
+    let mut files = Vec::new();
+    for (number, raw_file) in numbers.into_iter().zip(raw_files) {
+        let record = AuditFileRecord::decode(&raw_file);
+        let is_disowned = repository.is_disowned(record.as_ref().and_then(|record| record.claim)).await?;
+        let contents = record.map(|record| to_contents(record, is_disowned, &filter));
+        files.push(AuditFile { number, contents, digest: raw_file.digest });
+    }
+    Ok(Json(AuditFilePage { fleet, now: cx.env.clock.wall_time(), files }))
 }
 
-fn to_contents(record: AuditFileRecord, filter: &Filter) -> AuditFileContents {
+fn to_contents(record: AuditFileRecord, is_disowned: bool, filter: &Filter) -> AuditFileContents {
     let last_sequence = record.last_sequence();
-    let AuditFileRecord { fleet, written_at, previous_digest, first_sequence, entries } = record;
+    let AuditFileRecord { fleet, written_at, previous_digest, first_sequence, entries, .. } = record;
     let matching_entries = (first_sequence..).zip(entries).filter(|(_, entry)| filter.matches(entry));
     let entries = matching_entries.map(|(sequence, entry)| filter.to_entry(sequence, entry)).collect();
-    AuditFileContents { fleet, written_at, previous_digest, first_sequence, last_sequence, entries }
+    AuditFileContents { fleet, written_at, previous_digest, first_sequence, last_sequence, entries, is_disowned }
 }

@@ -137,7 +137,9 @@ impl AuditBackupController {
         let number = last_file.as_ref().map_or(1, |file| file.number.saturating_add(1));
         let previous_digest = last_file.map(|file| file.digest);
         let written_at = cx.env.clock.wall_time();
-        let record = AuditFileRecord { fleet, written_at, previous_digest, first_sequence, entries };
+        target::claim_for_new_files(cx, &mut repository).await?;
+        let claim = repository.claim();
+        let record = AuditFileRecord { fleet, written_at, previous_digest, first_sequence, entries, claim };
 
         let digest = repository.write_audit_file(number, &record.encode()).await?;
         self.progress.last_written = Some(FileLink { number, digest });
@@ -159,6 +161,12 @@ async fn find_newest_common_entry(
     while let Some(&lowest_number) = numbers.last() {
         for number in numbers {
             let Some(file) = AuditFileRecord::decode(&repository.read_audit_file(number).await?) else { continue };
+            if repository.is_disowned(file.claim).await? {
+                continue;
+            }
+            if repository.is_disowned(file.claim).await? {
+                continue;
+            }
             if file.fleet != fleet || file.entries.iter().all(|entry| entry.at < oldest_entry.at) {
                 return Ok(0);
             }

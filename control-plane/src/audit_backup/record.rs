@@ -15,6 +15,12 @@ pub struct AuditFileRecord {
     pub first_sequence: u64,
     /// Never empty.
     pub entries: Vec<AuditRecord>,
+    /// The number of the target's claim under which the file was written.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub claim: Option<u32>,
+    /// The number of the target's claim under which the file was written.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub claim: Option<u32>,
 }
 
 impl AuditFileRecord {

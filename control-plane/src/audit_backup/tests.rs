@@ -128,6 +128,7 @@ async fn write_file_with_lost_entries(
         previous_digest: Some(repository.read_audit_file(1).await.expect("readable").digest),
         first_sequence: newest_sequence + 1 - replaced_count,
         entries: vec![AuditRecord { target: "lost".into(), ..newest_entry }; 2],
+        claim: None,
     };
     repository.write_audit_file(2, &lost.encode()).await.expect("writable");
 }

@@ -89,6 +89,10 @@ pub(crate) fn idle_reason(cx: &Context, runs_on_hold: bool) -> Option<&'static s
         Some("idle: the directory is being compared with the cells")
     } else if !runs_on_hold && !matches!(cx.directory_verification.hold_reason(&cx.directory), Ok(None)) {
         Some("idle: a recovery is waiting for cells")
+    } else if !runs_on_hold && cx.target_claims.is_start_waiting() {
+        Some("idle: the server is being compared with its backups")
+    } else if !runs_on_hold && cx.target_claims.is_start_waiting() {
+        Some("idle: the server is being compared with its backups")
     } else {
         None
     }

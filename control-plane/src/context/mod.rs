@@ -13,6 +13,8 @@ pub mod observation;
 pub mod outage;
 pub mod per_cell_controller;
 pub mod process_reports;
+pub mod target_claims;
+pub mod target_claims;
 pub mod task_pool;
 
 use crate::{
@@ -59,6 +61,8 @@ pub struct Context {
     /// The background jobs of this node.
     pub job_runner: JobRunner,
     pub running_backups: backup_progress::RunningBackups,
+    pub target_claims: target_claims::TargetClaimState,
+    pub target_claims: target_claims::TargetClaimState,
     pub directory_verification: DirectoryVerification,
     pub health: HealthState,
     /// The addresses at which the control plane serves its API.

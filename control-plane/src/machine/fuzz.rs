@@ -68,6 +68,8 @@ pub fn directory_records(input: &[u8]) {
         EnrolledKey, CommandEnvelope<EnrolledKeyCommand>,
         Rotation, SecretHistory, CommandEnvelope<UpdateSecrets>,
         ItemsRecord, CommandEnvelope<DeclarationCommand>, CommandEnvelope<TargetJobCommand>,
+        crate::directory::record::target_claims::TargetClaims,
+        crate::directory::record::target_claims::TargetClaims,
         CommandEnvelope<crate::directory_time::command::TimeCommand>,
     }
 }

@@ -90,7 +90,7 @@ async fn read_files(
         for file in page.files {
             after = file.number;
             chain_checker.add(&file);
-            if let Some(contents) = file.contents {
+            if let Some(contents) = file.contents.filter(|contents| !contents.is_disowned) {
                 visit(contents, page.fleet);
             }
         }

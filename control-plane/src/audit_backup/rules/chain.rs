@@ -42,9 +42,11 @@ impl ChainChecker {
             self.report(AuditFindingKind::ReplacedFile, description);
         }
 
-        self.check_sequence_numbers(contents);
         self.last_digest = Some(file.digest.clone());
-        self.last_entry = Some((contents.fleet, contents.last_sequence));
+        if !contents.is_disowned {
+            self.check_sequence_numbers(contents);
+            self.last_entry = Some((contents.fleet, contents.last_sequence));
+        }
         self.date_findings(contents.written_at);
     }
 

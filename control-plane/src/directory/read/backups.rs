@@ -3,9 +3,13 @@
 use super::{get, parse_text_id, scan_prefix};
 use crate::directory::{
     keys,
-    record::backups::{
-        BackupConfig, BackupScheduleChangedAt, BackupTargetChangedAt, ExpiringBackups, RestoreRecord, TargetChecks,
-        TargetJobErrors,
+    record::target_claims::TargetClaims,
+    record::{
+        backups::{
+            BackupConfig, BackupScheduleChangedAt, BackupTargetChangedAt, ExpiringBackups, RestoreRecord, TargetChecks,
+            TargetJobErrors,
+        },
+        target_claims::TargetClaims,
     },
 };
 use bulkhead_model::{AccountId, CellId, Timestamp};
@@ -27,6 +31,14 @@ pub fn target_checks(view: &dyn StateReader) -> Result<TargetChecks, StoreError>
 
 pub fn target_job_errors(view: &dyn StateReader) -> Result<TargetJobErrors, StoreError> {
     Ok(get(view, keys::META, TargetJobErrors::KEY)?.unwrap_or_default())
+}
+
+pub fn target_claims(view: &dyn StateReader) -> Result<TargetClaims, StoreError> {
+    Ok(get(view, keys::META, TargetClaims::KEY)?.unwrap_or_default())
+}
+
+pub fn target_claims(view: &dyn StateReader) -> Result<TargetClaims, StoreError> {
+    Ok(get(view, keys::META, TargetClaims::KEY)?.unwrap_or_default())
 }
 
 pub fn expiring_backups(view: &dyn StateReader, account: AccountId) -> Result<Option<ExpiringBackups>, StoreError> {

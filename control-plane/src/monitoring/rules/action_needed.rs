@@ -8,11 +8,15 @@ use bulkhead_model::{
     api::cell::{AccountsNeedingAction, JobStatus},
 };
 
+pub(super) const PAUSED_RULES_SUBJECT: &str = "paused rules of account";
+
+pub(super) const PAUSED_RULES_SUBJECT: &str = "paused rules of account";
+
 pub fn action_needed_problems(accounts: &AccountsNeedingAction) -> impl Iterator<Item = DetectedProblem> {
     let paused_rule_problems = accounts.with_paused_rules.iter().map(|account| {
         warning(
             ProblemKind::OperationStuck,
-            &format!("paused rules of account {account}"),
+            &format!("{PAUSED_RULES_SUBJECT} {account}"),
             "a recovery has left paused rules, withdrawn permissions, outdated protection or late revocations",
             "paused rules and permissions have no effect until they are reviewed; any access that revoked credentials \
              have granted is still in effect",

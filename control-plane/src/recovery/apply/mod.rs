@@ -29,6 +29,7 @@ use crate::{
             AccessKeyRecord, Account, BucketRecord, Cell, CertificateStatus, KeyState,
             fleet::{FleetRecord, RecoveryState},
             placement::{CellPurpose, StoredCellPurpose},
+            target_claims::TargetClaims,
         },
         rules::{account, cell, standalone},
     },
@@ -134,6 +135,14 @@ fn finish_comparison(changes: &mut ChangeSet<'_>, last_claim: ClaimId) -> ApplyR
         Some(fleet) if fleet.recovery == RecoveryState::Comparing => {
             changes.put_fleet(&FleetRecord { recovery: RecoveryState::NotRecovering, ..fleet })?;
             crate::declarations::apply::remove_all(changes)?;
+            if crate::upgrade::TARGET_CLAIMS.is_open_at(changes.format_version) {
+                let claims = TargetClaims { is_recovered: true, ..read::backups::target_claims(changes.view)? };
+                changes.put(keys::META, TargetClaims::KEY.into(), &claims);
+            }
+            if crate::upgrade::TARGET_CLAIMS.is_open_at(changes.format_version) {
+                let claims = TargetClaims { is_recovered: true, ..read::backups::target_claims(changes.view)? };
+                changes.put(keys::META, TargetClaims::KEY.into(), &claims);
+            }
             if read::has_unreviewed_token_misuse(changes.view)? {
                 changes.hold_for_token_misuse_review()?;
             }

@@ -2,7 +2,7 @@
 //! the backup target.
 
 use super::{
-    command::{BackupCommand, TargetJobCommand},
+    command::{BackupCommand, ClaimChange, TargetJobCommand},
     record::BackupRecord,
 };
 use crate::{
@@ -19,9 +19,10 @@ use crate::{
                 TargetChecker, TargetChecks, TargetJobErrors,
             },
             disaster_recovery::ReservedBucketName,
+            target_claims::{TargetClaims, TargetRole},
         },
     },
-    limits::backups::RESTORES_MAX,
+    limits::backups::{CLAIMED_TARGETS_MAX, KNOWN_CLAIMS_MAX, RESTORES_MAX},
 };
 use bulkhead_api::{AccountBackupStatus, BackupPoint, RestoreKind, RestoreOutcome};
 use bulkhead_model::{AccountId, CellId, Timestamp};
@@ -163,8 +164,47 @@ pub fn apply_target_job_command(changes: &mut ChangeSet<'_>, command: TargetJobC
             record.errors.extend(error.map(|error| (job, error)));
             changes.put(keys::META, TargetJobErrors::KEY.into(), &record);
         }
+        TargetJobCommand::ChangeClaims(change) => {
+            let claims = change_claims(read::backups::target_claims(changes.view)?, change);
+            changes.put(keys::META, TargetClaims::KEY.into(), &claims);
+        }
     }
     Ok(CommandResult::Ok)
+}
+
+pub fn change_claims(mut claims: TargetClaims, change: ClaimChange) -> TargetClaims {
+    let is_writer = claims.role == TargetRole::Writer;
+    match change {
+        ClaimChange::Announce { location, parent, claim } => {
+            let targets = &mut claims.by_location;
+            let position = targets.iter().position(|(known_location, _)| *known_location == location);
+            let mut ids = position.map(|position| targets.remove(position).1).unwrap_or_default();
+
+            // Move the parent to the end, so that failed attempts never displace the claim that is in the target.
+            ids.retain(|id| Some(*id) != parent && *id != claim);
+            ids.extend(parent.into_iter().chain([claim]));
+            ids.drain(..ids.len().saturating_sub(KNOWN_CLAIMS_MAX));
+            targets.push((location, ids));
+            targets.drain(..targets.len().saturating_sub(CLAIMED_TARGETS_MAX));
+            claims.is_recovered = false;
+        }
+        ClaimChange::BecomeOlderCopy(period) if is_writer => {
+            claims.role = TargetRole::OlderCopy;
+            claims.missed_period = Some(period);
+        }
+        ClaimChange::BecomeOlderCopy(_) => {}
+        ClaimChange::Detach(period) => {
+            claims.role = TargetRole::Detached;
+            claims.missed_period = claims.missed_period.or(period.filter(|_| is_writer));
+        }
+        ClaimChange::BecomeWriter => claims.role = TargetRole::Writer,
+        ClaimChange::FinishMissedPeriod(period) => {
+            claims.missed_period = claims.missed_period.filter(|current| *current != period);
+        }
+        ClaimChange::Replace(provisional_claims) => claims = provisional_claims,
+    }
+
+    claims
 }
 
 fn put_backup_record(changes: &mut ChangeSet<'_>, account: AccountId, record: Option<&BackupRecord>) {

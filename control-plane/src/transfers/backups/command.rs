@@ -3,10 +3,15 @@
 use crate::directory::{
     command::{DirectoryCommand, placement::RequestCellForPurpose},
     format::V14,
-    record::backups::{TargetCheck, TargetChecker, TargetJob},
+    record::{
+        backups::{TargetCheck, TargetChecker, TargetJob},
+        target_claims::{MissedPeriod, TargetClaims},
+    },
 };
 use bulkhead_api::{BackupPoint, BackupRestore, BackupScope, BackupTarget, RestoreOutcome};
 use bulkhead_model::{AccountId, CellId, Epoch, Timestamp};
+use bulkhead_worker::backups::repository::TargetClaimId;
+use bulkhead_worker::backups::repository::TargetClaimId;
 use serde::{Deserialize, Serialize};
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -105,9 +110,37 @@ impl DirectoryCommand for BackupCommand {
 pub enum TargetJobCommand {
     /// Records that the backups of a purged account have been removed, or must be kept. Ignored unless the account was
     /// last purged at `purged_at`.
-    EndBackupExpiry { account: AccountId, purged_at: Timestamp },
+    EndBackupExpiry {
+        account: AccountId,
+        purged_at: Timestamp,
+    },
     /// Records why a job keeps failing, or that it works again.
-    RecordTargetJobError { job: TargetJob, error: Option<String> },
+    RecordTargetJobError {
+        job: TargetJob,
+        error: Option<String>,
+    },
+    ChangeClaims(ClaimChange),
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub enum ClaimChange {
+    /// Records a claim before it is written, so that a crash is never mistaken for a copy. `parent` is the newest claim
+    /// in the target, if the fleet accepts it as its own.
+    Announce {
+        location: String,
+        parent: Option<TargetClaimId>,
+        claim: TargetClaimId,
+    },
+    /// Ignored unless the fleet is a writer.
+    BecomeOlderCopy(MissedPeriod),
+    /// The period is ignored unless the fleet is a writer.
+    Detach(Option<MissedPeriod>),
+    BecomeWriter,
+    /// Records that all accounts have been paused and have received the target's revocations.
+    FinishMissedPeriod(MissedPeriod),
+    /// Takes over the provisional claims of an unfinished upgrade.
+    Replace(TargetClaims),
 }
 
 impl DirectoryCommand for TargetJobCommand {

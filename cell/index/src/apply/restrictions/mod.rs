@@ -81,6 +81,12 @@ pub(super) fn run(transaction: &mut Transaction<'_>, account: AccountId, command
             if is_serving && !new_restrictions.is_empty() {
                 sessions::revoke_wrongly_issued_sessions(transaction, account, &new_restrictions)?;
             }
+            if is_serving && new_restrictions.is_imposed(&Restriction::OLDER_COPY_MARKER) == Some(true) {
+                pause_outbound_deliveries(transaction, &ConfigItemRow::list_for_account(transaction, account)?)?;
+            }
+            if is_serving && new_restrictions.is_imposed(&Restriction::OLDER_COPY_MARKER) == Some(true) {
+                pause_outbound_deliveries(transaction, &ConfigItemRow::list_for_account(transaction, account)?)?;
+            }
         }
         RestrictionCommand::Activate { activation, day_length_ms } => {
             let ActivateCopy {

@@ -4,7 +4,7 @@ pub mod damage;
 
 use super::{
     command::BackupCommand,
-    plan::{self, expiry, history, open_repository, start_backups, target, target_check},
+    plan::{self, expiry, history, older_copy, open_repository, start_backups, target, target_check},
     rules,
 };
 use crate::{
@@ -41,6 +41,8 @@ pub fn routes(routes: Routes) -> Routes {
         .add(endpoints::OVERVIEW, overview)
         .add(endpoints::SET_TARGET, set_target)
         .add(endpoints::TAKE_OVER_TARGET, take_over_target)
+        .add(endpoints::DETACH, detach)
+        .add(endpoints::DETACH, detach)
         .add(endpoints::START, start)
         .add(endpoints::STOP, stop)
         .add(endpoints::LIST_STORED, list_stored)
@@ -154,12 +156,17 @@ async fn create_repository(cx: &Context, target: BackupTarget) -> Result<BackupR
 
 async fn take_over_target(State(cx): State<Context>) -> ApiResult<BackupOverview> {
     let mut repository = open_repository(&cx).await?;
-    let fleet_id = target::fleet_id(&cx.directory.linearizable_view().await?)?;
     record_audit_entry(&cx, "TakeOverBackupTarget", "target of backups".to_owned()).await;
     for account in repository.list_accounts().await? {
         Box::pin(target::reimpose_restrictions_after_test_restore(&cx, &mut repository, account)).await?;
     }
-    repository.take_over_ownership(fleet_id).await?;
+    Box::pin(older_copy::take_over(&cx, &mut repository)).await?;
+    overview(State(cx)).await
+}
+
+async fn detach(State(cx): State<Context>) -> ApiResult<BackupOverview> {
+    Box::pin(older_copy::detach(&cx)).await?;
+    record_audit_entry(&cx, "DetachBackupTarget", "target of backups".to_owned()).await;
     overview(State(cx)).await
 }
 

@@ -4,7 +4,10 @@ use crate::{
     context::{Context, controller::Controller},
     directory::{
         read,
-        record::backups::{ExpiringBackups, TargetJob},
+        record::{
+            backups::{ExpiringBackups, TargetJob},
+            target_claims::TargetRole,
+        },
     },
     limits::backups::EXPIRY_CHECK_INTERVAL,
     transfers::backups::{
@@ -66,7 +69,7 @@ pub async fn remove_expired_backups(cx: &Context) -> Result<(), BackupError> {
 
     let now = cx.env.clock.wall_time();
     due_accounts.retain(|(_, record)| expiry::earliest_expiry(&target, *record) <= now);
-    if due_accounts.is_empty() {
+    if due_accounts.is_empty() || cx.target_claims.local_claims(&cx.directory)?.role != TargetRole::Writer {
         return Ok(());
     }
 

@@ -1,7 +1,7 @@
 //! Copies each account's purges, failovers and write-offs from the directory to the backup target, so that this history
 //! is available if the fleet has to be rebuilt from the backups alone.
 
-use super::target;
+use super::claims::{self, Purpose};
 use crate::{
     context::Context,
     directory::{
@@ -105,7 +105,8 @@ impl HistoryRecorder {
 
         self.queue_changed_accounts(&cx.directory)?;
         let mut repository = BackupRepository::open(target, &cx.env).await?;
-        match target::claim_ownership(cx, &mut repository).await {
+        let purpose = if self.pending_accounts.is_empty() { Purpose::Check } else { Purpose::Write };
+        match Box::pin(claims::claim(cx, &mut repository, purpose)).await {
             Err(BackupError::NotOwner(_)) => return Ok(()),
             result => result?,
         }

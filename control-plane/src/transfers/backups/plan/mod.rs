@@ -1,10 +1,14 @@
 //! Selects the backup and the destination cell for a restore or a drill (a test restore), and records the operation in
 //! the directory.
 
+pub mod claims;
+pub mod claims;
 pub mod drill_cell;
 pub mod drill_room;
 pub mod expiry;
 pub mod history;
+pub mod older_copy;
+pub mod older_copy;
 pub mod target;
 pub mod target_check;
 

@@ -1,6 +1,8 @@
 //! Coordinates the backup target with the directory: claims ownership of the target, marks damaged chains, and imports
 //! the restrictions (revocations of access) that are stored with the backups.
 
+use super::claims::{self, Purpose};
+use super::claims::{self, Purpose};
 use crate::{
     accounts::plan::restrictions,
     cell_client::CellError,
@@ -58,11 +60,21 @@ pub async fn current_target(cx: &Context, cell: &CellId) -> Result<Option<Backup
     Ok(stored_in_cell.backup_target.filter(|_| is_cell_target_newer).or(config.target))
 }
 
-/// Claims ownership of the backup target for this fleet, which makes `repository` writable.
+/// Checks that this fleet may change the backup target, which makes `repository` writable.
 ///
 /// # Errors
-/// Returns [`BackupError::NotOwner`] if the target belongs to another fleet.
+/// Returns [`BackupError::NotOwner`] if the target belongs to another fleet, or to another copy of this one.
 pub async fn claim_ownership(cx: &Context, repository: &mut BackupRepository) -> Result<(), BackupError> {
+    Box::pin(claims::claim(cx, repository, Purpose::Check)).await
+}
+
+/// Like [`claim_ownership`], but also leaves a sign by which older copies of this fleet notice that they lack something.
+pub async fn claim_for_new_files(cx: &Context, repository: &mut BackupRepository) -> Result<(), BackupError> {
+    Box::pin(claims::claim(cx, repository, Purpose::Write)).await
+}
+
+/// Checks only the fleet id, and makes this fleet the owner of a new target.
+pub(super) async fn acquire_for_fleet(cx: &Context, repository: &mut BackupRepository) -> Result<(), BackupError> {
     let view = cx.directory.linearizable_view().await?;
     let fleet = fleet_id(&view)?;
     let target_set_at = read::backups::backup_config(&view)?.target_set_at;

@@ -11,13 +11,16 @@ use crate::{
     directory::{
         change_tracking::{ChangeTracker, TableChange},
         format, keys, read,
-        record::{backups::TargetJob, disaster_recovery::StoredRestrictions},
+        record::{backups::TargetJob, disaster_recovery::StoredRestrictions, target_claims::TargetRole},
     },
     limits::{
         RECONCILE_INTERVAL,
         backups::{READ_ONLY_TARGET_CHECK_INTERVAL, RESTRICTION_EXPORT_TIMEOUT},
     },
-    transfers::backups::{self, plan::target},
+    transfers::backups::{
+        self,
+        plan::{claims, target},
+    },
 };
 use bulkhead_api::BackupTarget;
 use bulkhead_model::{AccountId, Timestamp};
@@ -150,6 +153,20 @@ impl Job for RestrictionExporter {
             self.state = ExportState::new(target_and_hold);
         }
 
+        // An older copy is reported as such.
+        if claims::role(&self.cx)? != TargetRole::Writer {
+            self.state = ExportState::new(target_and_hold);
+            target::record_job_error(&self.cx, TargetJob::RestrictionExport, None).await?;
+            return Ok(RECONCILE_INTERVAL);
+        }
+
+        // An older copy is reported as such.
+        if claims::role(&self.cx)? != TargetRole::Writer {
+            self.state = ExportState::new(target_and_hold);
+            target::record_job_error(&self.cx, TargetJob::RestrictionExport, None).await?;
+            return Ok(RECONCILE_INTERVAL);
+        }
+
         self.start_due_batch(target)?;
         let pause = if self.state.batch.is_some() { Duration::ZERO } else { RECONCILE_INTERVAL };
         self.advance_batch().await;
@@ -175,7 +192,7 @@ fn no_response_error() -> BackupError {
 
 async fn export_batch(cx: Context, backup_target: BackupTarget, accounts: Vec<AccountId>) -> BatchResult {
     let mut repository = BackupRepository::open(backup_target, &cx.env).await?;
-    target::claim_ownership(&cx, &mut repository).await?;
+    target::claim_for_new_files(&cx, &mut repository).await?;
 
     let results = join_all(accounts.iter().map(|account| export_account(&cx, &repository, *account).boxed())).await;
     Ok(accounts.into_iter().zip(results).collect())
