@@ -258,11 +258,12 @@ async fn run_backup(
     target::retain_backup_if_ahead_of_account(cx, &repository, account).boxed().await?;
     target::claim_ownership(cx, &mut repository).await?;
     repository.check_conditional_writes().await?;
-    let settings = crate::settings::read::values_for_backups(&cx.directory.local_view())?;
-    repository.save_settings(&settings).boxed().await?;
 
     let write_backup = |chain| jobs::write_backup(cx, (&repository, chain), source, account_info.clone()).boxed();
     let backup_point = repository::backup::back_up(&repository, source, &write_backup).await?;
+    let settings = crate::settings::read::values_for_backups(&cx.directory.local_view())?;
+    repository.save_settings(&settings).boxed().await?;
+
     // Import the restrictions that are stored in the target, because after a recovery it may be the only place that
     // still records a revocation.
     restrictions::merge_into_directory(
