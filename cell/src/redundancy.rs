@@ -63,12 +63,24 @@ pub(crate) fn ensure_standalone_unchanged(
             if has_files(index_dir).map_err(io_error)? {
                 return Err(RedundancyError::WasNotStandalone { data_dir: data_dir.to_owned() });
             }
-            let text = b"This node belongs to a standalone server. Do not delete this file.\n";
-            fs::create_dir_all(data_dir)
-                .and_then(|()| durable::replace(&path, durable::DEFAULT_MODE, text))
-                .map_err(io_error)
+            record_standalone(data_dir)
         }
     }
+}
+
+/// Records that the node in `data_dir` belongs to a standalone server, unless that is already recorded.
+///
+/// # Errors
+/// Fails if the record cannot be written.
+pub fn record_standalone(data_dir: &Path) -> Result<(), RedundancyError> {
+    let path = data_dir.join(STANDALONE_FILE);
+    let io_error = |source| RedundancyError::Io { path: path.clone(), source };
+    if path.try_exists().map_err(io_error)? {
+        return Ok(());
+    }
+
+    let text = b"This node belongs to a standalone server. Do not delete this file.\n";
+    fs::create_dir_all(data_dir).and_then(|()| durable::replace(&path, durable::DEFAULT_MODE, text)).map_err(io_error)
 }
 
 /// Compares `configured` with the erasure-coding configuration that is recorded in `data_dir`. A new erasure-coded node

@@ -1,5 +1,6 @@
 //! Checks and prepares the data directory, which has the layout of a host's.
 
+use crate::repair;
 use anyhow::{Context as _, bail, ensure};
 use bulkhead_agent::{node_files, secrets::describe_certificate};
 use bulkhead_api::CellNode;
@@ -12,9 +13,7 @@ use bulkhead_hosting::{
     bootstrap::BootstrapMode,
     files::{create_private_dir, to_toml, write_if_changed, write_if_missing},
     host_dir::{self, HostDir, HostIdentity},
-    protocol::{
-        CONTROL_PLANE_PROCESS, FleetSecret, NodeRef, ROUTER_PROCESS, STANDALONE_NAME, standalone_az, standalone_cell,
-    },
+    protocol::{CONTROL_PLANE_PROCESS, FleetSecret, NodeRef, STANDALONE_NAME, standalone_az, standalone_cell},
     server_state::{InternalAddresses, ServerState},
 };
 use bulkhead_model::{Blueprint, NodeId, Timestamp};
@@ -36,7 +35,7 @@ pub fn check(dir: &Path) -> anyhow::Result<()> {
         "{name} is a list of drives, but a standalone server uses one directory. For redundancy, see \
          docs/operators/three-servers.md"
     );
-    if ServerState::exists_at(dir) {
+    if ServerState::exists_at(dir) || repair::has_traces_of_server(&HostDir::new(dir)?)? {
         return Ok(());
     }
 
@@ -60,8 +59,8 @@ pub fn check(dir: &Path) -> anyhow::Result<()> {
         let is_empty_dir = entry.is_dir() && host_dir::sorted_dir_entries(&entry)?.is_empty();
         ensure!(
             is_empty_dir,
-            "{name} contains {entry_name}, and is not the directory of a standalone server. Nothing was changed. Choose \
-             an empty directory"
+            "{name} contains {entry_name}, and is not the directory of a standalone server. Nothing was changed. Give \
+             the directory in which the server ran before or, for a new server, an empty one"
         );
         tracing::warn!("the directory {entry_name} does not become a bucket; list it in BULKHEAD_DEFAULT_BUCKETS");
     }
@@ -94,11 +93,6 @@ pub fn node_ref(addresses: &InternalAddresses) -> NodeRef {
 
 /// Creates the secrets and directories of a new server. The databases of an interrupted first start are discarded.
 pub fn initialise(host_dir: &HostDir, node: &NodeRef) -> anyhow::Result<()> {
-    ensure!(
-        host_dir::sorted_dir_entries(&host_dir.file_path(ROUTER_PROCESS))?.is_empty(),
-        "server.json says that {} is new, but it has been used. Restore the current server.json",
-        host_dir.dir.display()
-    );
     let control_plane_dir = host_dir.file_path(CONTROL_PLANE_PROCESS);
     host_dir::not_found_as_none(fs::remove_dir_all(&control_plane_dir))?;
     host_dir::not_found_as_none(fs::remove_file(host_dir.file_path("orders.json")))?;
@@ -172,7 +166,7 @@ mod tests {
             (".minio.sys/format.json", "from-minio.md"),
             ("disk1/.minio.sys/format.json", "from-minio.md"),
             ("fleet/dev.env", "bulkhead dev up"),
-            ("nodes/standalone-1/cell.key", "Choose an empty directory"),
+            ("nodes/c1-1/cell.key", "in which the server ran before"),
         ] {
             let dir = tempfile::tempdir().expect("a temporary directory");
             check(dir.path()).expect("an empty directory is accepted");

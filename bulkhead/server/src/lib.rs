@@ -14,6 +14,7 @@ mod lifecycle;
 mod limits;
 mod parts;
 mod repair;
+mod repair;
 mod restore;
 mod root_account;
 mod start_message;

@@ -9,7 +9,7 @@ use crate::{
     environment::Environment,
     limits::{DECLARATIONS_WAIT, PART_READY_TIMEOUT, RETRY_PAUSE, WAIT_LOG_INTERVAL},
     parts::Parts,
-    start_message, trial, working_overrides,
+    repair, start_message, trial, working_overrides,
 };
 use anyhow::{Context as _, bail, ensure};
 use bulkhead_agent::node_files;
@@ -128,6 +128,7 @@ impl Server {
         env: Env,
     ) -> anyhow::Result<(Self, ServerState)> {
         let host_dir = HostDir::new(&options.dir)?;
+        repair::run(&host_dir, options.fleet_address)?;
         let saved_state = ServerState::load(&host_dir)?;
         let saved_addresses = saved_state.as_ref().map(|state| state.addresses);
         let is_new = !saved_state.as_ref().is_some_and(|state| state.is_set_up);

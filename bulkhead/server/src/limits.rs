@@ -15,6 +15,9 @@ pub const CAPACITY_CHANGE_PERMILLE_MIN: u64 = 10;
 /// How long a server whose router cannot start waits for its fleet to send another configuration.
 pub const NEW_CONFIGURATION_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// The server checks its certificate as of this long before it expires.
+pub const CERTIFICATE_CHECK_MARGIN: Duration = Duration::from_hours(24);
+
 /// How long a server that has data waits for its declarations before it serves clients.
 pub const DECLARATIONS_WAIT: Duration = Duration::from_secs(30);
 /// The first pause before a declaration is retried. It doubles with each failure.

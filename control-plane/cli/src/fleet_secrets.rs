@@ -17,6 +17,7 @@ use bulkhead_service::{
     access::Role,
     env::{Clock, Rng},
     secret_file::SecretFile,
+    tls::x509,
 };
 use rcgen::KeyPair;
 use std::{fs, net::IpAddr, path::Path};
@@ -27,13 +28,10 @@ use std::{fs, net::IpAddr, path::Path};
 /// Fails if a file cannot be read or written. The same applies to the functions below.
 pub fn create(host_dir: &HostDir, name: &HostName, address: IpAddr) -> Result<(), CliError> {
     join::load_or_create_credentials(host_dir, name)?;
-    let ca = certificate_authority::create_ca(INIT_CA_VALIDITY_DAYS, &Clock::system())?;
-    write_atomically(&host_dir.mutual_tls_files().ca, &ca.certificate)?;
-    write_atomically(&host_dir.secret_file(FleetSecret::CaKey), &ca.key)?;
-    write_atomically(
-        &host_dir.secret_file(FleetSecret::AcmeKey),
-        &KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?.serialize_pem(),
-    )?;
+    let (ca_certificate, ca_key) = generate_ca()?;
+    write_atomically(&host_dir.mutual_tls_files().ca, &ca_certificate)?;
+    write_atomically(&host_dir.secret_file(FleetSecret::CaKey), &ca_key)?;
+    write_atomically(&host_dir.secret_file(FleetSecret::AcmeKey), &generate_key()?)?;
 
     // The processes of a new fleet have certificates with roles, and need no machine token.
     write_if_missing(&host_dir.secret_file(FleetSecret::MachineToken), || SecretFile::default().to_text())?;
@@ -43,6 +41,33 @@ pub fn create(host_dir: &HostDir, name: &HostName, address: IpAddr) -> Result<()
         write_if_missing(&host_dir.secret_file(*secret), || generate_token(&rng))?;
     }
     issue_certificate(host_dir, name, address)
+}
+
+/// Returns the certificate and the key of a new CA, in PEM.
+pub fn generate_ca() -> Result<(String, String), CliError> {
+    let ca = certificate_authority::create_ca(INIT_CA_VALIDITY_DAYS, &Clock::system())?;
+    Ok((ca.certificate, ca.key))
+}
+
+/// Returns a new private key in PEM.
+pub fn generate_key() -> Result<String, CliError> {
+    Ok(KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?.serialize_pem())
+}
+
+pub fn is_key(text: &str) -> bool {
+    KeyPair::from_pem(text).is_ok()
+}
+
+/// Returns whether all of `certificates` are well-formed, and one of them belongs to `key`. Both are in PEM.
+pub fn is_key_of_ca(key: &str, certificates: &str) -> bool {
+    let Some((key, certificates)) = KeyPair::from_pem(key).ok().zip(pem::parse_many(certificates).ok()) else {
+        return false;
+    };
+    let public_key = key.public_key_raw();
+    let has_key =
+        |certificate: &pem::Pem| certificate.contents().windows(public_key.len()).any(|part| part == public_key);
+    certificates.iter().all(|certificate| x509::Certificate::parse(certificate.contents()).is_ok())
+        && certificates.iter().any(has_key)
 }
 
 /// Issues the TLS certificate of a host that has the CA's key.
