@@ -21,8 +21,7 @@ const UNDO_LOG_PERMISSION: Gate = Gate::index_format(16);
 pub(super) fn require_bucket_history(admin: &AdminState) -> Result<(), AdminError> {
     if !BUCKET_HISTORY.is_open_at(admin.index.replica().format_version()) {
         return Err(AdminError::NoSuchResource(
-            "a node in the cell runs an older build that does not support this request; finish the upgrade first"
-                .into(),
+            "this request needs a newer storage format; finish the upgrade first with `bulkhead rollout finish`".into(),
         ));
     }
     Ok(())

@@ -49,7 +49,7 @@ def upgrade(server, description):
     server.start(*SERVER_OPTIONS, variables=variables)
     assert "admin:ReadUndoLog" in wait("the notice", lambda: upgrade_notices(server))[0]
     assert "upgrade" in server.fails(*NEW_FEATURE)
-    assert "rollout finish" in server.fails("host", "invite")
+    assert "rollout finish" in server.fails("host", "invite", "--az", "a")
     assert "previous program" in server.fails("rollout", "rollback")
     assert server.stop() == 0
     assert earlier_state.items() <= json.loads(state_file.read_text()).items()
