@@ -22,7 +22,11 @@ mod trial;
 mod working_overrides;
 
 use bulkhead_cell_limits::{BLOCKING_THREADS_MAX, DISK_CLOSE_TIMEOUT};
-use bulkhead_cli::server::ServerOptions;
+use bulkhead_cli::{
+    server::ServerOptions,
+    wording::{self, Wording},
+};
+use bulkhead_hosting::{host_dir::HostDir, takeover};
 use bulkhead_router::console::ConsoleFactory;
 use bulkhead_service::shutdown;
 use lifecycle::StopReason;
@@ -33,7 +37,11 @@ use std::{
 
 /// Runs a server until it receives a shutdown signal or one of its parts fails.
 pub fn main(options: ServerOptions, logs_json: bool, console_factory: ConsoleFactory) -> ExitCode {
-    shutdown::report_exit("bulkhead server", run(options, logs_json, console_factory))
+    let is_in_fleet = HostDir::new(&options.dir).and_then(|dir| takeover::has_begun(&dir)).unwrap_or(false);
+    Wording::for_server(&options.dir, !is_in_fleet && options.fleet_address.is_none(), logs_json).install();
+
+    let result = run(options, logs_json, console_factory);
+    shutdown::report_exit("bulkhead server", result.map_err(|error| wording::message(&format!("{error:#}"))))
 }
 
 fn run(options: ServerOptions, logs_json: bool, console_factory: ConsoleFactory) -> anyhow::Result<()> {

@@ -13,7 +13,7 @@ use crate::{
 };
 use anyhow::{Context as _, bail, ensure};
 use bulkhead_agent::node_files;
-use bulkhead_cli::server::ServerOptions;
+use bulkhead_cli::{server::ServerOptions, wording};
 use bulkhead_hosting::{
     bootstrap,
     files::write_atomically,
@@ -67,7 +67,7 @@ pub async fn run(
     let mut logging = TelemetryConfig { log, format, ..TelemetryConfig::default() };
     logging.add_default_directives(bulkhead_raft_store::LIBRARY_LOG_FILTER);
     let identity = ProcessIdentity { service: "bulkhead-server", labels: Vec::new() };
-    let telemetry = telemetry::init_with_stdout(&env, &logging, &identity)?;
+    let telemetry = telemetry::init_with_stdout(&env, &logging, &identity, wording::message)?;
     open_files::raise_open_file_limit()?;
 
     let environment = Environment::from_process()?;

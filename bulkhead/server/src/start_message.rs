@@ -39,6 +39,6 @@ pub fn lines(router: &Config, host_dir: &HostDir, has_node: bool) -> Vec<String>
             "This standalone server keeps one copy of your data, and does not survive the loss of its disk.".into(),
         );
     }
-    lines.push(format!("To check it, run: bulkhead --data {} health", host_dir.dir.display()));
+    lines.push("To check it, run: bulkhead health".into());
     lines
 }

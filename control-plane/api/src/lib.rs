@@ -27,6 +27,7 @@ mod operations;
 pub mod periods;
 pub mod rollout;
 mod settings;
+pub mod single_server;
 pub mod slo;
 mod standbys;
 mod status;

@@ -336,7 +336,7 @@ impl Command {
             Self::Suspend { account } => account_output(api.call(accounts::SUSPEND.with_ids(&account)).await?),
             Self::Resume { account } => account_output(api.call(accounts::RESUME.with_ids(&account)).await?),
             Self::Delete { account, purge: false, yes: confirmation, .. } => {
-                confirmation.confirm(&format!("This permanently deletes account {account} and its access keys."))?;
+                confirmation.confirm(&format!("This permanently deletes account {account} and its access keys. It fails if the account has a bucket."))?;
                 api.call(accounts::DELETE.with_ids(&account)).await?;
                 Ok(Output::message(format!("Deleted account {account}.")))
             }
@@ -402,8 +402,9 @@ async fn purge_confirmation_text(
         ),
     };
 
+    let amount = crate::deleted_amount::of_account(api, account).await;
     Ok(format!(
-        "{}\nThis deletes the account with everything in its buckets. {undelete_note}",
+        "{}\n{amount}\nThis deletes the account with everything in its buckets. {undelete_note}",
         format_account(&details)
     ))
 }

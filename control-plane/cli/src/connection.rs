@@ -6,6 +6,7 @@ use crate::{
     limits::{API_RESPONSE_BYTES_MAX, DEFAULT_API_PORT},
     local_fleet::certificates,
     login::operator::OperatorSession,
+    own_process::{self, OwnAddresses},
     server_code::loopback,
 };
 use bulkhead_api::{Account, limits::CLI_REQUEST_TIMEOUT};
@@ -46,7 +47,7 @@ use std::{
     },
 };
 
-const DEFAULT_DATA_DIR: &str = ".bulkhead";
+pub(crate) const DEFAULT_DATA_DIR: &str = ".bulkhead";
 
 /// Options that every command takes.
 #[derive(Debug, Clone, Args)]
@@ -141,9 +142,10 @@ impl GlobalOptions {
 
         let token_file = self.token_file.clone().unwrap_or_else(|| self.data.join("admin.token"));
         let token = config::read_token(&token_file).map_err(CliError::NoToken)?;
-        let addresses = match &self.endpoint {
+        let (addresses, own_addresses) = match &self.endpoint {
             Some(endpoint) => {
-                resolve_addresses(endpoint).ok_or_else(|| CliError::InvalidEndpoint { endpoint: endpoint.clone() })?
+                let addresses = resolve_addresses(endpoint);
+                (addresses.ok_or_else(|| CliError::InvalidEndpoint { endpoint: endpoint.clone() })?, Vec::new())
             }
             None => self.local_api_addresses()?,
         };
@@ -152,7 +154,9 @@ impl GlobalOptions {
         let client = Client::new(Some(&token), tls.as_ref().map(MutualTls::client_config));
         let connection = Connection::new(client, addresses, &token_file);
         let tls_certificates_in_use = tls.iter().flat_map(MutualTls::active_certificates).collect();
-        Ok(Connection { idempotency_key: self.idempotency_key.clone(), tls_certificates_in_use, ..connection })
+        let own_addresses = Some(OwnAddresses { dir: self.data.clone(), addresses: own_addresses });
+        let idempotency_key = self.idempotency_key.clone();
+        Ok(Connection { idempotency_key, tls_certificates_in_use, own_addresses, ..connection })
     }
 
     /// Returns the CLI's client certificate for mutual TLS, or `None` if the connection does not use TLS.
@@ -186,20 +190,18 @@ impl GlobalOptions {
     }
 
     /// Returns the API addresses of the control plane nodes on this machine, running ones first. On a host, returns the
-    /// addresses that the host has recorded.
-    fn local_api_addresses(&self) -> Result<Vec<SocketAddr>, CliError> {
+    /// addresses that the host has recorded. The second list has those that may be used only while a node runs in the
+    /// data directory.
+    fn local_api_addresses(&self) -> Result<(Vec<SocketAddr>, Vec<SocketAddr>), CliError> {
         let host_dir = HostDir::new(&self.data)?;
         if let Some(server) = ServerState::load(&host_dir)? {
             let mut addresses = takeover::host_api_addresses(&host_dir, server.addresses.api.ip())?;
             addresses.push(server.addresses.api);
-            return Ok(addresses);
+            return Ok((addresses, vec![server.addresses.api]));
         }
         if let Some(identity) = host_dir.load_identity()? {
-            return Ok(host_dir
-                .control_plane_addresses(&identity)?
-                .into_iter()
-                .map(|address| (address, ports::CONTROL_PLANE_API).into())
-                .collect());
+            let addresses = host_dir.control_plane_addresses(&identity)?.into_iter();
+            return Ok((addresses.map(|address| (address, ports::CONTROL_PLANE_API).into()).collect(), Vec::new()));
         }
 
         let mut processes = self.process_manager().list()?;
@@ -208,7 +210,13 @@ impl GlobalOptions {
 
         let api_addresses: Vec<_> =
             processes.iter().filter_map(|process| process.addresses.get("api").copied()).collect();
-        Ok(if api_addresses.is_empty() { vec![loopback(DEFAULT_API_PORT)] } else { api_addresses })
+        let addresses = if api_addresses.is_empty() { vec![loopback(DEFAULT_API_PORT)] } else { api_addresses };
+
+        let has_own_process = processes.first().is_some_and(|process| process.is_alive())
+            && own_process::original_of(&self.data).is_none();
+        let is_doubtful = own_process::is_local_fleet(&self.data) && !has_own_process;
+        let own_addresses = if is_doubtful { addresses.clone() } else { Vec::new() };
+        Ok((addresses, own_addresses))
     }
 }
 
@@ -241,6 +249,7 @@ pub struct Connection {
     addresses: Vec<SocketAddr>,
     /// The index in `addresses` of the node that most recently handled a request successfully. It is tried first.
     preferred_index: Arc<AtomicUsize>,
+    own_addresses: Option<OwnAddresses>,
     token_file: PathBuf,
     /// The session from `bulkhead login`. If it is set, requests are sent through the web console.
     session: Option<Arc<OperatorSession>>,
@@ -259,6 +268,7 @@ impl Connection {
             addresses,
             preferred_index,
             token_file,
+            own_addresses: None,
             session: None,
             idempotency_key: None,
             tls_certificates_in_use: Vec::new(),
@@ -346,6 +356,11 @@ impl Connection {
         let file_error = |error: std::io::Error| CliError::Failed(format!("{}: {error}", file.display()));
         let mut last_error = ClientError::InvalidRequest("no address is configured".into());
         for address in &self.addresses {
+            if let Err(error) = self.check_address(*address) {
+                last_error = error;
+                continue;
+            }
+
             let request = self.client.build_request(target.method.clone(), *address, &target.path, full_body(""));
             match self.client.open_stream(request.map_err(|error| self.to_cli_error(error))?, CLI_REQUEST_TIMEOUT).await
             {
@@ -367,6 +382,10 @@ impl Connection {
         }
 
         Err(self.to_cli_error(last_error))
+    }
+
+    fn check_address(&self, address: SocketAddr) -> Result<(), ClientError> {
+        self.own_addresses.as_ref().map_or(Ok(()), |own_addresses| own_addresses.check(address))
     }
 
     fn to_cli_error(&self, error: ClientError) -> CliError {
@@ -413,6 +432,7 @@ impl Connection {
         body: Bytes,
         idempotency_key: &HeaderValue,
     ) -> Result<Bytes, ClientError> {
+        self.check_address(address)?;
         let has_body = !body.is_empty();
         let mut request = self.client.build_request(method.clone(), address, path, full_body(body))?;
         let headers = request.headers_mut();

@@ -36,10 +36,11 @@ impl Command {
         let is_prefix = prefix.is_some();
         let key = key.or(prefix).unwrap_or_default();
         let subject = format!("{} {key:?} in bucket {bucket}", if is_prefix { "prefix" } else { "key" });
-        confirmation.confirm(
-            &format!("This permanently erases the history of {subject}. No rewind can bring it back."),
-            &bucket,
-        )?;
+        if confirmation.will_warn() {
+            let amount = crate::deleted_amount::of_undo_log(api, &account).await;
+            let warning = format!("This permanently erases the history of {subject}. No rewind can bring it back.");
+            confirmation.confirm(&format!("{amount}\n{warning}"), &bucket)?;
+        }
 
         let request = EraseHistory { bucket, key, is_prefix };
         let mut undo_log_status = api.call_with_body(rewind::ERASE_HISTORY.with_ids(&account), &request).await?;

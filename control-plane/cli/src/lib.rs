@@ -3,6 +3,15 @@
 //!
 //! Commands never read the directory (the control plane's database) directly. They only use the API.
 
+// These two replace the standard macros in this crate, so that no message on standard error can bypass `wording`.
+macro_rules! eprint {
+    ($($argument:tt)*) => { std::eprint!("{}", $crate::wording::message(&format!($($argument)*))) };
+}
+macro_rules! eprintln {
+    () => { std::eprintln!() };
+    ($($argument:tt)*) => { std::eprintln!("{}", $crate::wording::message(&format!($($argument)*))) };
+}
+
 mod access;
 mod account;
 pub mod account_limits;
@@ -24,6 +33,7 @@ mod custom_key;
 mod damage;
 pub mod declarations;
 mod dedup;
+mod deleted_amount;
 mod dev;
 mod disk;
 mod dns;
@@ -49,6 +59,7 @@ mod moves;
 mod node;
 mod operation;
 mod output;
+mod own_process;
 mod paused_actions;
 mod progress;
 mod prompt;
@@ -73,6 +84,7 @@ mod token;
 mod unsent_writes;
 mod usage;
 mod user;
+pub mod wording;
 mod worker;
 mod write_off;
 
@@ -87,10 +99,12 @@ pub use operation::{WaitOption, watch};
 pub use output::Output;
 
 use bulkhead_api::endpoints;
+use bulkhead_hosting::server_state::ServerState;
 use bulkhead_service::{build, env::Clock};
-use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
+use clap::{ArgMatches, CommandFactory as _, FromArgMatches as _, Parser, Subcommand, parser::ValueSource};
 use futures::{FutureExt as _, future::BoxFuture};
 use std::{ffi::OsString, process::ExitCode};
+use wording::Wording;
 
 /// The help heading of the options that every command accepts.
 const GLOBAL_OPTIONS_HEADING: &str = "Global options";
@@ -121,6 +135,32 @@ pub struct Arguments {
 }
 
 impl Arguments {
+    fn from_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
+        let mut arguments = Self::from_arg_matches(matches)?;
+
+        // A variable that is set for another server must not redirect a command for the server in a directory.
+        if matches.value_source("data") == Some(ValueSource::CommandLine)
+            && matches.value_source("endpoint") == Some(ValueSource::EnvVariable)
+            && ServerState::exists_at(&arguments.settings.data)
+        {
+            arguments.settings.endpoint = None;
+        }
+        Ok(arguments)
+    }
+
+    fn wording(&self) -> Wording {
+        match self.command {
+            Command::Archive(_) | Command::Dedup(_) | Command::Login(_) | Command::Logout(_) => Wording::default(),
+            Command::Cell(_)
+            | Command::Node(_)
+            | Command::Host(_)
+            | Command::Disk(_)
+            | Command::Worker(_)
+            | Command::Fleet => Wording::for_command(&self.settings, true),
+            _ => Wording::for_command(&self.settings, false),
+        }
+    }
+
     /// The exit status if the command fails.
     pub fn failure_exit_status(&self) -> u8 {
         if matches!(self.command, Command::Health) { health::EXIT_STATUS_CRITICAL } else { 1 }
@@ -312,7 +352,7 @@ pub fn main(run_server: server::RunServer) -> ExitCode {
     let args: Vec<OsString> = std::env::args_os().collect();
     let version: &'static str = format_version(build::current_build()).leak();
     let matches = help::with_compact_help(Arguments::command()).version(version).try_get_matches_from(&args);
-    let arguments = match matches.and_then(|matches| Arguments::from_arg_matches(&matches)) {
+    let arguments = match matches.and_then(|matches| Arguments::from_matches(&matches)) {
         Ok(arguments) => arguments,
         Err(error) => {
             let Some(json) = usage_error_json(&args, &error) else { error.exit() };
@@ -332,19 +372,24 @@ async fn run_and_print(arguments: Arguments) -> ExitCode {
     let json = arguments.json;
     let failure_status = arguments.failure_exit_status();
     let options = arguments.settings.clone();
+    arguments.wording().install();
+
+    // These results are read by programs, or are evidence.
+    let is_verbatim = matches!(arguments.command, Command::Export(_) | Command::Dns | Command::Audit(_));
+    let adapt = |text: &str| if is_verbatim { text.to_owned() } else { Wording::current().listing(text) };
 
     // The global options are needed to connect and look up the names of the accounts in an error message. Skip that
     // lookup for `login`, whose errors may refer to a fleet other than the one that the options select.
     let options = (!matches!(arguments.command, Command::Login(_))).then_some(options);
     let error = match run(arguments).await {
-        Ok(output) => match output.print(json, &mut std::io::stdout()) {
+        Ok(output) => match output.with_text(adapt).print(json, &mut std::io::stdout()) {
             Ok(()) => return ExitCode::from(output.exit_status),
             Err(error) => CliError::Failed(format!("cannot print the result: {error}")),
         },
         Err(error) => error,
     };
 
-    eprintln!("{}", format_error_message(&error, options, json).await);
+    std::eprintln!("{}", format_error_message(&error, options, json).await);
     ExitCode::from(failure_status)
 }
 
@@ -364,7 +409,7 @@ fn usage_error_json(args: &[OsString], error: &clap::Error) -> Option<String> {
 
 /// Returns the text that a failed command prints on standard error.
 async fn format_error_message(error: &CliError, options: Option<GlobalOptions>, json: bool) -> String {
-    let mut message = error.to_string();
+    let mut message = wording::message(&error.to_string());
     if json {
         return error::format_json_error(error.code(), &message);
     }
@@ -395,6 +440,10 @@ async fn execute(arguments: Arguments) -> Result<Output, CliError> {
         Command::Host(command) => arguments.settings.with_host_data_dir_default(command.is_for_new_machines()),
         _ => arguments.settings.with_host_data_dir_default(false),
     };
+
+    if matches!(arguments.command, Command::Node(_) | Command::ControlPlane(_) | Command::Disk(_)) {
+        own_process::refuse_copy(&options.data)?;
+    }
 
     match arguments.command {
         Command::Server(_) => Err(CliError::Failed("a server can only be started by the `bulkhead` program".into())),

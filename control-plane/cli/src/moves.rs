@@ -90,7 +90,11 @@ pub async fn run(api: &Connection, command: Option<Command>) -> Result<Output, C
             } else {
                 "You will not be able to undo the move"
             };
-            confirmation.confirm(&format!("This deletes the kept copies of account {account}. {consequence}."))?;
+            if confirmation.will_prompt() {
+                let amount = crate::deleted_amount::of_account(api, &account).await;
+                confirmation
+                    .confirm(&format!("{amount}\nThis deletes the kept copies of account {account}. {consequence}."))?;
+            }
             delete_kept_copies(api, &account, force, wait).await
         }
     }

@@ -51,6 +51,12 @@ impl Output {
         self
     }
 
+    /// Returns a copy with a changed text. The JSON is unchanged.
+    #[must_use]
+    pub fn with_text(&self, change: impl FnOnce(&str) -> String) -> Self {
+        Self { text: change(&self.text), json_value: self.json_value.clone(), exit_status: self.exit_status }
+    }
+
     /// Returns the text to print: the JSON form if `json` is set, otherwise the text form.
     pub fn render(&self, json: bool) -> String {
         if json { self.json_value.iter().map(|value| format!("{value:#}\n")).collect() } else { self.text.clone() }

@@ -1,6 +1,10 @@
 //! Confirmation prompts. They appear only on a terminal, so unattended scripts never wait for input.
 
-use super::{CliError, limits::PROMPT_ATTEMPTS_MAX};
+use super::{
+    CliError,
+    limits::PROMPT_ATTEMPTS_MAX,
+    wording::{self, Wording},
+};
 use clap::Args;
 use std::{
     fmt::Display,
@@ -30,6 +34,7 @@ impl Confirmation {
         if !self.will_prompt() {
             return Ok(());
         }
+        let warning = Wording::current().with_place(warning);
         let response =
             read_answer(&format!("{warning}\nContinue? [y/N] "), &mut io::stdin().lock(), &mut io::stderr())?;
         if matches!(response.to_lowercase().as_str(), "y" | "yes") { Ok(()) } else { Err(cancelled_error()) }
@@ -45,6 +50,11 @@ pub struct TypedConfirmation {
 }
 
 impl TypedConfirmation {
+    /// Whether the warning will be shown.
+    pub fn will_warn(self) -> bool {
+        !self.yes
+    }
+
     /// Shows `warning` and requires the user to type `name`.
     ///
     /// # Errors
@@ -54,6 +64,7 @@ impl TypedConfirmation {
             return Ok(());
         }
 
+        let warning = Wording::current().with_place(warning);
         if !is_terminal() {
             return Err(CliError::Failed(format!(
                 "{warning}\nNothing was changed. To confirm, add --yes or run the command on a terminal."
@@ -120,6 +131,7 @@ fn cancelled_error() -> CliError {
 
 /// Prints `question` and reads one line. Returns an empty string at the end of input.
 fn read_answer(question: &str, input: &mut impl BufRead, output: &mut impl Write) -> Result<String, CliError> {
+    let question = wording::message(question);
     let mut line = String::new();
     let result = write!(output, "{question}").and_then(|()| output.flush()).and_then(|()| input.read_line(&mut line));
     result

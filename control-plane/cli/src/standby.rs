@@ -150,7 +150,11 @@ pub async fn run(api: &Connection, command: Option<Command>) -> Result<Output, C
             add(api, &accounts, &AddStandby { region: in_region, cell: to }, wait).await
         }
         Some(Command::Remove { account, cell, yes: confirmation }) => {
-            confirmation.confirm(&format!("This deletes the standby of account {account} in cell {cell}."))?;
+            if confirmation.will_prompt() {
+                let amount = crate::deleted_amount::of_account(api, &account).await;
+                confirmation
+                    .confirm(&format!("{amount}\nThis deletes the standby of account {account} in cell {cell}."))?;
+            }
             api.call(standbys::REMOVE.with_ids(&account, &cell)).await?;
             Ok(Output::message(format!(
                 "The standby of account {account} in cell {cell} will be deleted once the account's data is verified. \

@@ -37,7 +37,8 @@ pub fn update(host_dir: &HostDir) -> Result<MovedDir, HostError> {
     Ok(dir)
 }
 
-fn path_at_last_start(config_file: &Path) -> Option<PathBuf> {
+/// Returns the data directory for which a configuration was generated.
+pub fn path_at_last_start(config_file: &Path) -> Option<PathBuf> {
     let config: Table = fs::read_to_string(config_file).ok()?.parse().ok()?;
     let data = Path::new(config.get("data")?.as_str()?);
     data.parent().filter(|_| data.file_name() == config_file.file_stem()).map(Path::to_owned)

@@ -255,11 +255,16 @@ class Fleet:
         return []
 
     def run(self, *words, check=True, env=None):
-        """Runs `bulkhead`. Returns the finished process, whose `output` has both of its streams."""
+        """Runs `bulkhead`. Returns the finished process, whose `output` has both of its streams.
+
+        Suggested commands keep their `--data` option only in `verbatim_output`.
+        """
         command = [*self.command_prefix(), f"{self.programs}/bulkhead", "--data", self.data, *map(str, words)]
         env = os.environ | {"PATH": self.programs + os.pathsep + os.environ["PATH"]} | self.env | (env or {})
         streams = {"stdin": subprocess.DEVNULL, "capture_output": True, "text": True}
         done = subprocess.run(command, check=False, env=env, cwd=self.dir, timeout=2 * DEADLINE_SECONDS, **streams)
+        done.verbatim_output = done.stdout + done.stderr
+        done.stdout, done.stderr = (text.replace(f"bulkhead --data {self.data} ", "bulkhead ") for text in (done.stdout, done.stderr))
         done.output = done.stdout + done.stderr
         entry = f"$ bulkhead {' '.join(map(str, words))} [{done.returncode}]\n{done.output.rstrip()[-1500:]}"
         if "--json" not in words and entry not in self.transcript[-1:]:

@@ -56,9 +56,9 @@ impl Display {
         let print = || {
             // A closed pipe must not stop an import halfway. Other errors recur when the summary is printed.
             let _ = if self.json {
-                io::stderr().write_all(text.as_bytes())
+                io::stderr().write_all(crate::wording::Wording::current().listing(text).as_bytes())
             } else {
-                io::stdout().write_all(text.as_bytes())
+                io::stdout().write_all(crate::wording::Wording::current().listing(text).as_bytes())
             };
         };
 

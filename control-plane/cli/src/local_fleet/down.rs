@@ -1,6 +1,6 @@
 //! `dev down`: stops the fleet's processes.
 
-use crate::{CliError, Output, server_code::certifications};
+use crate::{CliError, Output, own_process, server_code::certifications};
 use bulkhead_hosting::process::{ProcessManager, StopMode};
 use bulkhead_model::text::format_count;
 use bulkhead_service::env::Clock;
@@ -12,6 +12,7 @@ use std::path::Path;
 /// # Errors
 /// Fails if a process does not exit.
 pub async fn down(data_dir: &Path) -> Result<Output, CliError> {
+    own_process::refuse_copy(data_dir)?;
     let process_manager = ProcessManager::new(data_dir.join("run"));
     let clock = Clock::system();
     let mut running_processes = process_manager.list()?;

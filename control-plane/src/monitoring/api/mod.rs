@@ -6,9 +6,10 @@ pub(crate) mod slo;
 pub mod targets;
 pub mod usage;
 
-use super::plan;
+use super::{plan, rules};
 use crate::{
     context::Context,
+    directory::read,
     http::{error::ApiResult, routes::Routes},
 };
 use axum::{Json, extract::State};
@@ -26,5 +27,10 @@ pub fn routes(routes: Routes) -> Routes {
 }
 
 pub async fn get_health(State(cx): State<Context>) -> ApiResult<HealthReport> {
-    Ok(Json(plan::check_health(&cx).await?))
+    let mut report = plan::check_health(&cx).await?;
+    let hosts = read::hosts::hosts(&cx.directory.local_view())?;
+    if matches!(&hosts[..], [(_, host)] if host.is_standalone()) {
+        rules::single_server::adapt(&mut report);
+    }
+    Ok(Json(report))
 }

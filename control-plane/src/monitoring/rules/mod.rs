@@ -20,6 +20,7 @@ mod processes;
 mod queues;
 mod requests;
 pub mod secrets;
+pub mod single_server;
 pub mod slo;
 pub mod standalone;
 mod workers;

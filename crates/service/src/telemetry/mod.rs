@@ -130,7 +130,7 @@ pub fn init(env: &Env, config: &TelemetryConfig, identity: &ProcessIdentity) -> 
     install(env, config, identity, BoxMakeWriter::new(std::io::stderr))
 }
 
-/// Like [`init`], but logs go to stdout.
+/// Like [`init`], but logs go to stdout, and each line is passed through `reword`.
 ///
 /// # Errors
 /// Fails like [`init`].
@@ -138,8 +138,22 @@ pub fn init_with_stdout(
     env: &Env,
     config: &TelemetryConfig,
     identity: &ProcessIdentity,
+    reword: fn(&str) -> String,
 ) -> Result<Telemetry, TelemetryError> {
-    install(env, config, identity, BoxMakeWriter::new(std::io::stdout))
+    install(env, config, identity, BoxMakeWriter::new(move || RewordedStdout(reword)))
+}
+
+/// Receives each line of the log in one write.
+struct RewordedStdout(fn(&str) -> String);
+
+impl std::io::Write for RewordedStdout {
+    fn write(&mut self, line: &[u8]) -> std::io::Result<usize> {
+        std::io::stdout().write_all((self.0)(&String::from_utf8_lossy(line)).as_bytes()).map(|()| line.len())
+    }
+
+    fn flush(&mut self) -> std::io::Result<()> {
+        std::io::stdout().flush()
+    }
 }
 
 fn install(
