@@ -262,7 +262,8 @@ impl JobRunner {
                 self.increment_job_metric("process");
                 let job_id = env.rng.u64();
                 let _assignment = worker.assign(job_id, sender);
-                let sent_at = Some(env.clock.wall_time());
+                // A worker keeps no trusted time, so it must decline a backup if its clock has jumped forward too.
+                let sent_at = Some(env.clock.expiry_time());
                 worker.send(JobOrder::Start {
                     job: job_id,
                     kind: self.kind.name.to_owned(),

@@ -437,7 +437,7 @@ impl CellController {
         // A host that has just come back online may still be starting its node.
         let may_have_late_starting_node = self.provisioner.host_provisioner().is_some()
             && started_nodes.iter().any(|(cell_id, _)| cell_id == id)
-            && self.env.clock.wall_time() > cell.state_entered_at.plus(WRITTEN_OFF_NODE_REMOVAL_TIMEOUT);
+            && self.env.clock.expiry_time() > cell.state_entered_at.plus(WRITTEN_OFF_NODE_REMOVAL_TIMEOUT);
         if matches!(unsent_writes_state, Some(UnsentWritesState::Running(_)))
             || unsent_writes_state == Some(&UnsentWritesState::Waiting) && may_have_late_starting_node
         {

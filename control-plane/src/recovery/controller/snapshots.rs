@@ -65,11 +65,12 @@ async fn take_snapshot(
     let view = directory.linearizable_view().await.map_err(|error| file_error(error.to_string()))?;
     let dir = config.dir.clone();
     let keep_days = config.keep_days;
+    let expiry_time = env.clock.expiry_time();
 
     let write_task = env.tasks.run_blocking_work(move || {
         let file = dir.join(format!("{SNAPSHOT_PREFIX}{}{SNAPSHOT_SUFFIX}", now.0));
         write_atomically(&dir, &file, |writer| snapshot::write(&view, build::current_build(), now, writer))?;
-        for expired_time in snapshots_to_delete(snapshot_times(&dir), now, keep_days) {
+        for expired_time in snapshots_to_delete_by_both(snapshot_times(&dir), now, expiry_time, keep_days) {
             let expired_file = dir.join(format!("{SNAPSHOT_PREFIX}{}{SNAPSHOT_SUFFIX}", expired_time.0));
             fs::remove_file(&expired_file).map_err(|reason| SnapshotError::File { file: expired_file, reason })?;
         }
@@ -95,6 +96,18 @@ pub fn write_atomically(
     let mut writer = io::BufWriter::new(fs::File::create(&temp_file).map_err(file_error)?);
     write(&mut writer)?;
     io::Write::flush(&mut writer).and_then(|()| durable::sync_and_rename(&temp_file, file)).map_err(file_error)
+}
+
+/// Ages the snapshots by `expiry_time`. Those that a jumped clock has dated age by the date, or they would pile up.
+fn snapshots_to_delete_by_both(
+    times: Vec<Timestamp>,
+    now: Timestamp,
+    expiry_time: Timestamp,
+    keep_days: u64,
+) -> Vec<Timestamp> {
+    let (earlier, later) =
+        times.into_iter().partition(|time| bulkhead_model::clock::limit_stored_time(*time, expiry_time) == *time);
+    [snapshots_to_delete(earlier, expiry_time, keep_days), snapshots_to_delete(later, now, keep_days)].concat()
 }
 
 /// Selects the snapshots to delete. All snapshots are kept for a day. After that, only the last of each day is kept,

@@ -61,7 +61,8 @@ impl PerCellController for Arc<Purger> {
     fn plan_round(&mut self) -> Result<CellSteps, DirectoryError> {
         let now = self.env.clock.now();
         self.retry_times.lock().retain(|_, retry_at| *retry_at > now);
-        let mut accounts = self.undelete_deadlines.lock().due_accounts(&self.directory, self.env.clock.wall_time())?;
+        let mut accounts =
+            self.undelete_deadlines.lock().due_accounts(&self.directory, self.env.clock.expiry_time())?;
         for item in self.directory.local_pending_items()? {
             if let PendingItem::Account(id) = item {
                 accounts.insert(id);

@@ -56,7 +56,7 @@ impl Purger {
     pub(super) async fn start_if_due(&self, account: AccountId) -> Result<(), DirectoryError> {
         let now = self.env.clock.now();
         let deletion = accounts::read::soft_deletion(&self.directory.local_view(), account)?;
-        if deletion.is_some_and(|deletion| deletion.undelete_deadline <= self.env.clock.wall_time()) {
+        if deletion.is_some_and(|deletion| deletion.undelete_deadline <= self.env.clock.expiry_time()) {
             match self.has_object_locks(account).await {
                 Ok(false) => {
                     tracing::info!(%account, "the undelete period has expired; purging the account");

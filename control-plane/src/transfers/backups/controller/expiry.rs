@@ -67,7 +67,7 @@ pub async fn remove_expired_backups(cx: &Context) -> Result<(), BackupError> {
     let mut due_accounts = read::backups::all_expiring_backups(&view)?;
     drop(view);
 
-    let now = cx.env.clock.wall_time();
+    let now = cx.env.clock.expiry_time();
     due_accounts.retain(|(_, record)| expiry::earliest_expiry(&target, *record) <= now);
     if due_accounts.is_empty() || cx.target_claims.local_claims(&cx.directory)?.role != TargetRole::Writer {
         return Ok(());
@@ -89,7 +89,7 @@ async fn remove_if_expired(
     record: ExpiringBackups,
 ) -> Result<(), BackupError> {
     match expiry::expires_at(cx, repository, account).await? {
-        Some(expires_at) if expires_at > cx.env.clock.wall_time() => return Ok(()),
+        Some(expires_at) if expires_at > cx.env.clock.expiry_time() => return Ok(()),
         Some(_) => {
             target::claim_ownership(cx, repository).await?;
             // A removal can take long, and a restore may start at any time.

@@ -123,7 +123,7 @@ pub(super) async fn run_maintenance(cx: &Context) -> Result<(), CellError> {
         )
     };
 
-    let cutoff = cx.env.clock.wall_time().minus(cx.moves_config.kept_copy_retention().max(FINISHED_MOVE_RETENTION));
+    let cutoff = cx.env.clock.expiry_time().minus(cx.moves_config.kept_copy_retention().max(FINISHED_MOVE_RETENTION));
     let accounts_with_expired_records =
         finished_moves.iter().filter(|(_, record)| record.step_entered_at < cutoff).map(|(account, _)| *account);
     let accounts: Vec<_> = accounts_with_expired_records.take(MOVES_DELETED_PER_COMMAND).collect();

@@ -64,7 +64,7 @@ fn observe_copy(cx: &Context, account: AccountId, cell: &CellId) -> Result<Optio
     };
 
     let is_due_for_deletion =
-        record.expires_at <= cx.env.clock.wall_time() || read::moves::drain(&view, cell)?.is_some();
+        record.expires_at <= cx.env.clock.expiry_time() || read::moves::drain(&view, cell)?.is_some();
     let action = match &current_cell {
         _ if record.state == CopyState::Unwanted || is_cell_out_of_service(cell)? => CopyAction::DiscardIfSafe,
         None => CopyAction::DiscardIfSafe,
@@ -94,7 +94,7 @@ async fn wait_for_change(
             .record
             .expires_at
             .0
-            .checked_sub(cx.env.clock.wall_time().0)
+            .checked_sub(cx.env.clock.expiry_time().0)
             .map(|ms| Duration::from_millis(ms.max(1)));
         if observe_copy(cx, account, cell)?.as_ref() != Some(observed) {
             return Ok(());

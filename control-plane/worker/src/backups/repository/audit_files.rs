@@ -72,7 +72,7 @@ impl BackupRepository {
 
         let digest = digest(&bytes);
         let retention = days(self.target.full_interval_days + self.target.keep_days);
-        let retain_until = (!retention.is_zero()).then(|| self.env.clock.wall_time().plus(retention));
+        let retain_until = (!retention.is_zero()).then(|| self.env.clock.expiry_time().plus(retention));
         self.write(&path, bytes.into(), retain_until).await?;
         Ok(digest)
     }

@@ -175,14 +175,25 @@ impl BucketStore {
         }
     }
 
+    /// Sends a request. While the clock has jumped, the store accepts only the right one of the two times.
     async fn send_once(&self, request: Request) -> Result<Response<Bytes>, String> {
+        let Some(jump) = self.env.clock.jump() else {
+            return self.sign_and_send(request, self.env.clock.wall_time()).await;
+        };
+        let response = self.sign_and_send(request.clone(), jump.clock_time).await?;
+        if response.status() != StatusCode::FORBIDDEN {
+            return Ok(response);
+        }
+        self.sign_and_send(request, jump.trusted_time).await
+    }
+
+    async fn sign_and_send(&self, request: Request, now: Timestamp) -> Result<Response<Bytes>, String> {
         let credential = self.credentials.current().await?;
         let request = request.session_token(credential.session_token);
         let region = self.credentials.region.clone();
         let signer =
             Signer { region, access_key_id: credential.access_key_id, secret_access_key: credential.secret_access_key };
         let origin = self.origin.clone();
-        let now = self.env.clock.wall_time();
 
         // Signing hashes the body, which is slow for a large file, so it runs on a blocking thread.
         let signed = self.env.tasks.run_blocking_work(move || request.sign(&signer, &origin, now)).await;

@@ -127,11 +127,11 @@ impl BackupRepository {
         }
 
         let newest_chain_start = names.iter().filter_map(|name| chain::parse_start_time(name)).max();
-        let now = self.env.clock.wall_time();
+        let now = self.env.clock.expiry_time();
         // Retain the event files only as long as the newest chain. A longer object lock would delay the removal of the
         // account's backups.
-        let retain_until =
-            newest_chain_start.unwrap_or(now).plus(days(self.target.full_interval_days + self.target.keep_days));
+        let retained_from = newest_chain_start.map_or(now, |start| self.env.clock.expiry_time_at(start));
+        let retain_until = retained_from.plus(days(self.target.full_interval_days + self.target.keep_days));
         let history = self.history(account).await?;
         let retain_until = (retain_until > now).then_some(retain_until);
 

@@ -278,9 +278,10 @@ impl BackupRepository {
     /// Returns the object lock retention date for a chain's files, which is when the chain's last possible backup
     /// expires. Returns `None` if that time has passed.
     fn retain_until(&self, chain: &str) -> Option<Timestamp> {
-        let now = self.env.clock.wall_time();
-        let last_backup_at =
-            chain::parse_start_time(chain).unwrap_or(now).plus(days(self.target.full_interval_days)).max(now);
+        // A lock cannot be shortened, so neither a clock that jumped nor a chain that it dated may lengthen it.
+        let now = self.env.clock.expiry_time();
+        let started_at = chain::parse_start_time(chain).map_or(now, |start| self.env.clock.expiry_time_at(start));
+        let last_backup_at = started_at.plus(days(self.target.full_interval_days)).max(now);
         Some(last_backup_at.plus(days(self.target.keep_days))).filter(|until| *until > now)
     }
 

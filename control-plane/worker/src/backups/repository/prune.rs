@@ -32,7 +32,7 @@ impl BackupRepository {
         current_chain: &str,
         verify: impl FnOnce(Chain) -> F,
     ) -> Result<(), BackupError> {
-        let cutoff = self.env.clock.wall_time().minus(days(self.target.keep_days));
+        let cutoff = self.env.clock.expiry_time().minus(days(self.target.keep_days));
         let mut chains = self.list_chains(account).await?;
         // No chain has started later than its successor, whatever a wrong clock has written.
         let mut successor_started_at = Timestamp(u64::MAX);

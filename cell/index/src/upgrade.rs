@@ -1,0 +1,6 @@
+//! The features of the index that wait for an upgrade to finish.
+
+use bulkhead_model::upgrade_floor::Gate;
+
+/// Commands carry their proposer's expiry time. Delete [`crate::floor_hold`] together with this gate.
+pub(crate) const EXPIRY_TIME_IN_COMMANDS: Gate = Gate::index_format(16);
