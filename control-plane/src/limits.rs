@@ -323,6 +323,8 @@ pub const CONCURRENT_NODE_QUERIES: usize = 64;
 pub const CELL_REPORT_AGE_MAX: Duration = Duration::from_secs(15);
 /// The maximum number of cells that one health check queries directly because they have no recent observation.
 pub const UNOBSERVED_CELLS_QUERIED_MAX: usize = 16;
+/// How long a confirmation of the clocks waits for a cell.
+pub const CLOCK_CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(5);
 /// Observations and probes of different cells start at staggered times. This is the maximum delay between two
 /// successive cells.
 pub const STAGGER_DELAY_MAX: Duration = Duration::from_millis(50);

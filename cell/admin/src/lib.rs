@@ -9,6 +9,7 @@ mod accounts;
 mod audit_log;
 mod bucket_history;
 mod cell;
+mod clock;
 mod custom_keys;
 mod damage;
 mod destinations;
@@ -208,6 +209,7 @@ pub fn routes(admin: AdminState, token: Token, metrics: Metrics) -> Router {
         .serve(api::REKEY_ACCOUNT, secrets::rekey_account)
         .serve(api::NODE_LOAD, load::get_load)
         .serve(api::NODE_JOBS, jobs::list)
+        .serve(api::COMPARE_CLOCK, clock::compare)
         .serve(api::SEARCH_JOURNAL, audit_log::search)
         .serve(api::PROBE_ACCOUNT_KEY, probe::create_probe_account)
         .serve(api::LIFECYCLE_RESULTS, lifecycle::get_reports)

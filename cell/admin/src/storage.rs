@@ -28,6 +28,7 @@ pub(super) fn report(
         az: admin.properties.az.clone(),
         now: admin.env.clock.wall_time(),
         machine_time: Some(admin.env.clock.machine_time()),
+        clock: admin.env.clock.report(),
         chunks: disk_stats.chunk_count as u64,
         extents: list_extents(&disk_stats.extents),
         trash: trash_report(&disk_stats, &trash_removal_stats),

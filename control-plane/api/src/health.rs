@@ -93,6 +93,15 @@ impl Severity {
     }
 }
 
+/// The result of confirming the clocks.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct ClockConfirmation {
+    /// The time that was confirmed.
+    pub time: Timestamp,
+    /// The nodes that have not accepted it yet. Each does so once it responds and its clock agrees.
+    pub pending: Vec<String>,
+}
+
 /// Declares [`ProblemKind`] and the name of each variant.
 macro_rules! problem_kinds {
     ($($kind:ident = $name:literal,)*) => {
@@ -123,6 +132,7 @@ problem_kinds! {
     CellFull = "cell-full",
     CertificateExpires = "certificate-expires",
     ClockSkew = "clock-apart",
+    ClockJumped = "clock-jumped",
     ControlPlaneDown = "control-plane-down",
     CopiesMissing = "copies-missing",
     DataUnreadable = "data-unreadable",

@@ -25,6 +25,7 @@ pub const COMMAND_GROUPS: [(&str, &[&str]); 3] = [
             "node",
             "disk",
             "worker",
+            "clock",
             "control-plane",
             "token",
             "secret",

@@ -27,6 +27,7 @@ mod cell;
 mod cell_load;
 mod cell_recovery;
 mod cell_storage;
+mod clock;
 mod connection;
 mod control_plane;
 mod custom_key;
@@ -285,6 +286,9 @@ enum Command {
     /// List and remove transfer workers.
     #[command(subcommand, after_help = "Example: bulkhead worker list")]
     Worker(worker::Command),
+    /// Confirm the clock after a jump or a long shutdown.
+    #[command(subcommand, after_help = "Example: bulkhead clock confirm")]
+    Clock(clock::Command),
     /// Manage API tokens for the control plane.
     #[command(subcommand, after_help = "Example: bulkhead token list")]
     Token(token::Command),
@@ -454,6 +458,7 @@ async fn execute(arguments: Arguments) -> Result<Output, CliError> {
         Command::RecoveryFile(command) => command.run(options).await,
         Command::Host(command) => command.run(options).await,
         Command::Account(command) => command.run(&options.connect()?, arguments.json).await,
+        Command::Clock(command) => command.run(&options.connect()?).await,
         Command::Key(command) => command.run(&options.connect()?).await,
         Command::User(command) => command.run(&options.connect()?).await,
         Command::Access(command) => command.run(&options.connect()?).await,

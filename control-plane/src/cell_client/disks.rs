@@ -105,6 +105,7 @@ pub(crate) mod tests {
             az: "az-a".parse().expect("a valid AZ name"),
             now: Timestamp(0),
             machine_time: None,
+            clock: None,
             disk_totals: disk,
             disks: Vec::new(),
             shard_disks: None,

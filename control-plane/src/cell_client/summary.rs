@@ -144,7 +144,7 @@ impl CellAdminClient {
         previous_report: Option<&CellReport>,
     ) -> CellReport {
         let polled_at = self.env.clock.now();
-        let polled_at_wall_time = self.env.clock.wall_time();
+        let polled_at_wall_time = self.env.clock.unchecked_time();
         let (unresponsive_nodes, responsive_nodes): (Vec<_>, Vec<_>) = nodes.iter().partition(|node| {
             previous_report.is_some_and(|previous_report| previous_report.is_unresponsive(node.node))
         });

@@ -1,6 +1,10 @@
 //! API endpoints for usage, health and metrics.
 
-use crate::{MetricsTarget, health::HealthReport, slo::SloReport};
+use crate::{
+    MetricsTarget,
+    health::{ClockConfirmation, HealthReport},
+    slo::SloReport,
+};
 use bulkhead_model::api::{control_plane::ReportTlsCertificates, typed_endpoint::Endpoint, usage::UsageReport};
 
 pub const ACCOUNT_USAGE: Endpoint<(), UsageReport, 1> =
@@ -20,6 +24,11 @@ pub const CELL_USAGE: Endpoint<(), UsageReport, 1> =
         ]);
 pub const HEALTH: Endpoint<(), HealthReport> =
     Endpoint::get("/v1/health", "List the fleet's problems, most severe first.");
+pub const CONFIRM_CLOCK: Endpoint<(), ClockConfirmation> = Endpoint::post(
+    "/v1/clock/confirm",
+    "Trust the machines' clocks after a jump, so that things expire by them again.",
+)
+.require_admin();
 pub const SLO: Endpoint<(), SloReport> =
     Endpoint::get("/v1/slo", "Get the error budgets and breaches of all cells over 28 days.");
 pub const ACCOUNT_SLO: Endpoint<(), SloReport, 1> =

@@ -1,6 +1,7 @@
 //! The routes of the monitoring API, and the handler of `/v1/health`, which lists the fleet's current problems.
 
 pub mod certificates;
+mod clock;
 pub mod gauges;
 pub(crate) mod slo;
 pub mod targets;
@@ -20,6 +21,7 @@ pub fn routes(routes: Routes) -> Routes {
         .add(endpoints::ACCOUNT_USAGE, usage::get_account_usage)
         .add(endpoints::CELL_USAGE, usage::get_cell_usage)
         .add(endpoints::HEALTH, get_health)
+        .add(endpoints::CONFIRM_CLOCK, clock::confirm)
         .add(endpoints::SLO, slo::get_fleet_slo)
         .add(endpoints::ACCOUNT_SLO, slo::get_account_slo)
         .add(endpoints::TARGETS, targets::list)

@@ -27,6 +27,7 @@ pub async fn observe(cx: &Context, id: &CellId, record: &Cell, round: usize) {
     let mut report =
         cx.cell_admin.fetch_report(id, &record.nodes, round, cx.cell_monitor.recent_report(id).as_deref()).await;
     cx.cell_monitor.record_report(id, &report);
+    super::clocks::compare_with_cell(cx, id, record, &mut report).await;
     if report.has_lost_chunks() {
         let nodes: Vec<_> = record.nodes.iter().filter(|node| !report.is_unresponsive(node.node)).cloned().collect();
         let uses_only_replication =

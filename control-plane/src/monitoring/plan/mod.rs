@@ -3,6 +3,7 @@
 mod backups_and_copies;
 mod capacity;
 pub mod cells;
+pub mod clocks;
 mod hosts;
 mod purposes;
 mod secrets;
@@ -68,6 +69,9 @@ fn build_health_report(cx: &Context) -> Result<HealthReport, DirectoryError> {
     let running_cells: Vec<_> = all_cells.iter().filter(|(_, record)| cells::should_observe(record)).collect();
     let report_times = last_report_times(cx, &view, &hosts::all_hosts(cx, &mut history)?)?;
     let mut detected_problems = control_plane_problems(cx, &running_cells, &report_times, now);
+    let clock_jumps = clocks::jumps(cx, running_cells.iter().map(|(id, _)| id));
+    let is_standalone = running_cells.iter().all(|(_, record)| record.is_standalone());
+    detected_problems.extend(rules::clocks::jump_problem(&clock_jumps, is_standalone));
     let conflict_count = cx.directory_verification.conflicts(&view)?.len();
 
     detected_problems.extend(rules::directory_recovery_problem(

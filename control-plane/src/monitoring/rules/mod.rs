@@ -6,6 +6,7 @@ pub mod action_needed;
 pub mod capacity;
 mod cell_endpoints;
 mod cells;
+pub mod clocks;
 mod damage;
 pub mod data_protection;
 pub mod disks;

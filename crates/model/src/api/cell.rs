@@ -102,6 +102,8 @@ admin_endpoints! {
         Endpoint::get("/admin/v1/storage", "This node's disks and chunks");
     pub const NODE_LOAD: Endpoint<(), NodeLoad> = Endpoint::get("/admin/v1/load", "This node's tenant load");
     pub const NODE_JOBS: Endpoint<(), NodeJobs> = Endpoint::get("/admin/v1/jobs", "This node's background jobs");
+    pub const COMPARE_CLOCK: Endpoint<crate::clock::ClockReport, Option<crate::clock::ClockReport>> =
+        Endpoint::post("/admin/v1/clock", "Lets the caller's clock confirm this node's, and returns the node's");
     pub const SEARCH_JOURNAL: Endpoint<AuditQuery, AuditQueryResult> =
         Endpoint::post("/admin/v1/changes", "Searches this node's change journal");
     pub const QUARANTINED_REQUESTS: Endpoint<(), Vec<QuarantinedRequest>> =

@@ -175,6 +175,7 @@ fn node_storage(member: &Member) -> NodeStorage {
         az: member.az.clone(),
         now: Timestamp(0),
         machine_time: None,
+        clock: None,
         disk_totals: DiskStatus {
             condition,
             full: false,

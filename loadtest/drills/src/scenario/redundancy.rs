@@ -106,6 +106,7 @@ mod tests {
             az: "az-a".parse().expect("a valid AZ name"),
             now: Timestamp(9),
             machine_time: None,
+            clock: None,
             disk_totals: disk,
             disks: Vec::new(),
             shard_disks: None,

@@ -18,6 +18,9 @@ pub struct NodeStorage {
     #[serde(default)]
     #[serde(rename = "machine_clock")]
     pub machine_time: Option<Timestamp>,
+    /// The node's clock and trusted time. `None` until the node keeps a trusted time.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub clock: Option<crate::clock::ClockReport>,
     /// All disks together.
     #[serde(rename = "disk")]
     pub disk_totals: DiskStatus,
