@@ -122,6 +122,9 @@ pub struct BackupOverview {
     /// The accounts that scheduled drills skip, because the hosts have no room for a copy of them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub accounts_without_drill_room: Vec<AccountId>,
+    /// Whether this is a rehearsal or a test copy, which never writes to the target.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_detached: bool,
 }
 
 impl BackupOverview {

@@ -150,10 +150,11 @@ impl RestoreOptions {
         // Without a record, a fleet with restored accounts would take its fleet file as already applied.
         Declaration::unattended_fleet_file().save(api, None, &ItemUpdates::new()).await?;
 
-        Box::pin(target.install(api, options)).await?;
         if self.rehearse {
             api.call(backups::DETACH).await?;
         }
+        Box::pin(target.install(api, options)).await?;
+
         let host_dir = HostDir::new(&options.data)?;
         if self.keys_file.as_ref().is_some_and(|file| !host_dir.contains(file)) {
             recovery_file::confirm_backup_key(api, &target.key).await?;

@@ -11,7 +11,7 @@ use crate::{
     accounts::api::identities::record_audit_entry,
     cells::api::read_cell_record,
     context::Context,
-    directory::{caller, command::Rejection, read},
+    directory::{caller, command::Rejection, read, record::target_claims::TargetRole},
     http::{
         error::{ApiResult, HttpError},
         extract::{JsonBody, PageQuery, PathId, QueryParams},
@@ -41,7 +41,6 @@ pub fn routes(routes: Routes) -> Routes {
         .add(endpoints::OVERVIEW, overview)
         .add(endpoints::SET_TARGET, set_target)
         .add(endpoints::TAKE_OVER_TARGET, take_over_target)
-        .add(endpoints::DETACH, detach)
         .add(endpoints::DETACH, detach)
         .add(endpoints::START, start)
         .add(endpoints::STOP, stop)
@@ -102,6 +101,7 @@ async fn overview(State(cx): State<Context>) -> ApiResult<BackupOverview> {
         read_only_reason: None,
         warnings,
         accounts_without_drill_room,
+        is_detached: plan::claims::role(&cx)? == TargetRole::Detached,
     }))
 }
 
