@@ -3,6 +3,7 @@
 //! Keeps no durable state. After a crash, a backup resumes from the files in the target, and a restore resumes from the
 //! state of the cell.
 
+pub mod claims;
 pub mod damage;
 pub mod expiry;
 mod jobs;
@@ -15,12 +16,12 @@ pub mod target_checks;
 
 use super::{
     command::BackupCommand,
-    plan::{history::HistoryRecorder, target},
+    plan::{claims::role, history::HistoryRecorder, target},
 };
 use crate::{
     accounts::plan::restrictions,
     context::{Context, task_pool::TaskPool},
-    directory::{DirectoryError, read},
+    directory::{DirectoryError, read, record::target_claims::TargetRole},
     limits::backups::{CONCURRENT_BACKUPS_PER_WORKER, CONCURRENT_RESTORE_CLEANUPS, CONCURRENT_RESTORES_PER_WORKER},
 };
 use bulkhead_api::{BackupPoint, BackupTarget, RestoreOutcome};
@@ -86,7 +87,13 @@ impl TaskPool for BackupController {
         let recorder = self.history_recorder.try_lock().ok().filter(|_| !running.contains(&Work::RecordHistory));
         let has_events = recorder.map_or(Ok(false), |mut recorder| recorder.queue_changed_accounts(&cx.directory))?;
         let history_work = (is_new_round || has_events).then_some(Work::RecordHistory);
-        Ok(select_work(cx, running, &mut self.due_backups)?.into_iter().chain(history_work).collect())
+        let mut work: Vec<_> =
+            select_work(cx, running, &mut self.due_backups)?.into_iter().chain(history_work).collect();
+        if role(cx)? != TargetRole::Writer {
+            work.retain(|work| matches!(work, Work::Restore(_)));
+            self.current_round = None;
+        }
+        Ok(work)
     }
 
     fn create_task(&self, cx: Context, work: Work) -> BoxFuture<'static, Result<(), BackupError>> {
@@ -256,7 +263,7 @@ async fn run_backup(
 
     let mut repository = BackupRepository::open(target, &cx.env).await?;
     target::retain_backup_if_ahead_of_account(cx, &repository, account).boxed().await?;
-    target::claim_ownership(cx, &mut repository).await?;
+    target::claim_for_new_files(cx, &mut repository).await?;
     repository.check_conditional_writes().await?;
 
     let write_backup = |chain| jobs::write_backup(cx, (&repository, chain), source, account_info.clone()).boxed();
@@ -264,6 +271,8 @@ async fn run_backup(
     let settings = crate::settings::read::values_for_backups(&cx.directory.local_view())?;
     repository.save_settings(&settings).boxed().await?;
 
+    // A snapshot from the middle of the backup knows the first claim, and a copy may have started in the meantime.
+    target::claim_for_new_files(cx, &mut repository).await?;
     // Import the restrictions that are stored in the target, because after a recovery it may be the only place that
     // still records a revocation.
     restrictions::merge_into_directory(

@@ -293,8 +293,9 @@ async fn first_claim_of_copy(
     repository: &BackupRepository,
     comparison: &Comparison,
 ) -> Result<Option<u32>, BackupError> {
-    if !cx.directory.raft_replica().is_leader() {
-        let reason = "another copy has written to the backup target; see `bulkhead health` in a minute";
+    // A directory that has not been compared with the cells may turn out to be recovered.
+    if !cx.directory.raft_replica().is_leader() || cx.directory_verification.routing_blocker(&cx.directory)?.is_some() {
+        let reason = "another copy may have written to the backup target; see `bulkhead health` in a minute";
         return Err(BackupError::Unavailable(reason.into()));
     }
 
