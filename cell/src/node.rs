@@ -139,7 +139,6 @@ impl Node {
         condition: BoxFuture<'static, ()>,
     ) -> BoxFuture<'static, Result<Self, StartError>> {
         // Box the future, so that it is compiled once here and not again in every program that polls it.
-        // Box the future, so that it is compiled once here and not again in every program that polls it.
         Self::open_and_serve(config, env, metrics, None, condition).boxed()
     }
 

@@ -122,7 +122,6 @@ pub struct Node {
     metrics: Metrics,
     outdated_copy_detector: OutdatedCopyDetector,
     target_claims: TargetClaimState,
-    target_claims: TargetClaimState,
     /// The HTTP servers, in the order in which they are shut down.
     servers: Vec<ServerHandle>,
 }
@@ -198,8 +197,6 @@ impl Node {
             CellAdminClient::new(directory.clone(), provisioner.cell_tokens(), transport.clone(), env.clone());
         let target_claims =
             TargetClaimState::open(&config.data, bulkhead_hosting::protocol::is_standalone_az(&config.az));
-        let target_claims =
-            TargetClaimState::open(&config.data, bulkhead_hosting::protocol::is_standalone_az(&config.az));
         let cx = Context {
             transfer_dispatcher: new_transfer_dispatcher(&config, &directory, &cell_admin, &provisioner, &env),
             cell_admin,
@@ -218,7 +215,6 @@ impl Node {
             env: env.clone(),
             node_id: config.node,
             running_backups: Default::default(),
-            target_claims: target_claims.clone(),
             target_claims: target_claims.clone(),
             controller_wakeup: Arc::new(Notify::new()),
             job_runner,
@@ -250,7 +246,6 @@ impl Node {
             metrics,
             outdated_copy_detector,
             target_claims,
-            target_claims,
             servers: enrolment_server.into_iter().chain([api_server, peer_server]).collect(),
         })
     }
@@ -258,12 +253,6 @@ impl Node {
     /// Returns the metrics of the process, including the fleet's gauges.
     pub fn metrics(&self) -> Metrics {
         self.metrics.clone()
-    }
-
-    /// Resolves when a standalone server has compared itself with its backup target and applied the revocations that it
-    /// lacks, or has given up waiting for the target.
-    pub fn wait_for_target_comparison(&self) -> BoxFuture<'static, ()> {
-        self.target_claims.clone().wait_for_start().boxed()
     }
 
     /// Resolves when a standalone server has compared itself with its backup target and applied the revocations that it
@@ -508,7 +497,6 @@ fn start_jobs(
     job_runner.start(HealthCheckJob(cx.clone()));
     job_runner.start(TargetCheckJob::new(cx.clone()));
     job_runner.start(PauseDetectionJob(cx.clone()));
-    job_runner.start(PauseDetectionJob(cx.clone()));
     job_runner.start(HeadroomGaugeJob(headroom_controller.clone(), BTreeSet::new()));
     if let Some(config) = snapshots {
         job_runner.start(SnapshotJob(cx.clone(), config));
@@ -541,7 +529,6 @@ fn start_jobs(
     cx.start_controller(CellRecoveryController::new(cx.clone()));
     cx.start_per_cell_controller(ExpelledWritesSaver(cx.clone()));
     cx.start_per_cell_controller(FreshnessMarkerWriter::new(cx.clone()));
-    cx.start_controller(ClaimController::new(cx.clone()));
     cx.start_controller(ClaimController::new(cx.clone()));
     cx.start_controller(RestrictionImporter::new(cx.clone()));
     cx.start_controller(RestrictionExporter::new(cx.clone()));

@@ -127,7 +127,6 @@ impl ControlPlaneFixture {
             node_id: NodeId(1),
             running_backups: Default::default(),
             target_claims: Default::default(),
-            target_claims: Default::default(),
             controller_wakeup: Arc::default(),
             job_runner: JobRunner::new(env.clone()),
             directory_verification: DirectoryVerification::default(),

@@ -18,9 +18,6 @@ pub const TIME_CORRECTION: Gate = Gate::directory_format(14);
 /// The directory records its claims of the backup target. Until then, a control plane of one node keeps them in a file.
 pub const TARGET_CLAIMS: Gate = Gate::directory_format(14);
 
-/// The directory records its claims of the backup target. Until then, a control plane of one node keeps them in a file.
-pub const TARGET_CLAIMS: Gate = Gate::directory_format(14);
-
 /// The kind of a reason is stored with its text.
 const TYPED_REASONS: Gate = Gate::directory_format(14);
 

@@ -55,14 +55,6 @@ impl Parts {
         }
     }
 
-    /// Resolves when the server knows whether it is an older copy, or has given up waiting for its backup target.
-    pub fn wait_for_target_comparison(&self) -> BoxFuture<'static, ()> {
-        match &self.control_plane {
-            Some(control_plane) => control_plane.wait_for_target_comparison(),
-            None => Box::pin(ready(())),
-        }
-    }
-
     pub async fn start_node(&mut self, file: &ConfigFile) -> anyhow::Result<()> {
         let config = bulkhead_cell::config::Config::load(file.write()?)?;
         self.node_address = Some(config.file.s3);

@@ -40,9 +40,6 @@ pub struct AuditFileContents {
     /// Whether a test copy of the fleet wrote the file, whose entries therefore do not count.
     #[serde(default)]
     pub is_disowned: bool,
-    /// Whether a test copy of the fleet wrote the file, whose entries therefore do not count.
-    #[serde(default)]
-    pub is_disowned: bool,
 }
 
 /// A gap or a sign of tampering in the audit log or its backup.

@@ -154,7 +154,6 @@ problem_kinds! {
     NodeNotReady = "node-waits",
     NodeWiped = "node-wiped",
     OlderCopy = "older-copy",
-    OlderCopy = "older-copy",
     OperationStuck = "operation-stuck",
     ProbesFailing = "probes-fail",
     QueuesFull = "queues-full",

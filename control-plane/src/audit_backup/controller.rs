@@ -164,9 +164,6 @@ async fn find_newest_common_entry(
             if repository.is_disowned(file.claim).await? {
                 continue;
             }
-            if repository.is_disowned(file.claim).await? {
-                continue;
-            }
             if file.fleet != fleet || file.entries.iter().all(|entry| entry.at < oldest_entry.at) {
                 return Ok(0);
             }

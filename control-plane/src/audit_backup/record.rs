@@ -18,9 +18,6 @@ pub struct AuditFileRecord {
     /// The number of the target's claim under which the file was written.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub claim: Option<u32>,
-    /// The number of the target's claim under which the file was written.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub claim: Option<u32>,
 }
 
 impl AuditFileRecord {

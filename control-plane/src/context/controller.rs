@@ -91,8 +91,6 @@ pub(crate) fn idle_reason(cx: &Context, runs_on_hold: bool) -> Option<&'static s
         Some("idle: a recovery is waiting for cells")
     } else if !runs_on_hold && cx.target_claims.is_start_waiting() {
         Some("idle: the server is being compared with its backups")
-    } else if !runs_on_hold && cx.target_claims.is_start_waiting() {
-        Some("idle: the server is being compared with its backups")
     } else {
         None
     }

@@ -14,7 +14,6 @@ pub mod outage;
 pub mod per_cell_controller;
 pub mod process_reports;
 pub mod target_claims;
-pub mod target_claims;
 pub mod task_pool;
 
 use crate::{
@@ -61,7 +60,6 @@ pub struct Context {
     /// The background jobs of this node.
     pub job_runner: JobRunner,
     pub running_backups: backup_progress::RunningBackups,
-    pub target_claims: target_claims::TargetClaimState,
     pub target_claims: target_claims::TargetClaimState,
     pub directory_verification: DirectoryVerification,
     pub health: HealthState,

@@ -66,22 +66,6 @@ const _: () = assert!(PAUSE_CHECK_INTERVAL.as_secs() * 4 <= PAUSE_TOLERANCE.as_s
 /// A standalone server starts without the comparison with its target if that makes no progress for this long.
 pub const START_COMPARISON_WAIT: Duration = Duration::from_secs(10);
 
-/// The number of claims that the directory remembers for a backup target, and the number of targets.
-pub const KNOWN_CLAIMS_MAX: usize = 16;
-pub const CLAIMED_TARGETS_MAX: usize = 8;
-/// How often a claim is attempted while others add theirs first, and the time limit for that in a bucket.
-pub const CLAIM_ATTEMPTS: usize = 4;
-pub const CLAIM_TIMEOUT: Duration = Duration::from_secs(30);
-/// In a fleet with more accounts than this, the writes of this period share one claim.
-pub const SEPARATE_CLAIMS_ACCOUNTS_MAX: u64 = 100;
-pub const SHARED_CLAIM_PERIOD: Duration = Duration::from_secs(10);
-/// A process that has stood still for longer, or whose clock has jumped further, may have been resumed from a snapshot.
-pub const PAUSE_TOLERANCE: Duration = Duration::from_secs(30);
-pub const PAUSE_CHECK_INTERVAL: Duration = Duration::from_secs(5);
-const _: () = assert!(PAUSE_CHECK_INTERVAL.as_secs() * 4 <= PAUSE_TOLERANCE.as_secs());
-/// A standalone server starts without the comparison with its target if that makes no progress for this long.
-pub const START_COMPARISON_WAIT: Duration = Duration::from_secs(10);
-
 /// The pause between two restrictions files of an account doubles from the first value to the second while the account
 /// keeps changing. It must leave time for a revocation to reach the target within a minute.
 pub const RESTRICTION_EXPORT_PAUSE_MIN: Duration = Duration::from_secs(1);

@@ -69,7 +69,6 @@ pub fn directory_records(input: &[u8]) {
         Rotation, SecretHistory, CommandEnvelope<UpdateSecrets>,
         ItemsRecord, CommandEnvelope<DeclarationCommand>, CommandEnvelope<TargetJobCommand>,
         crate::directory::record::target_claims::TargetClaims,
-        crate::directory::record::target_claims::TargetClaims,
         CommandEnvelope<crate::directory_time::command::TimeCommand>,
     }
 }

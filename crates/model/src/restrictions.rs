@@ -147,9 +147,6 @@ impl Restriction {
     /// The account is served by an older copy of its fleet, so its replication rules and webhooks are paused.
     pub const OLDER_COPY_MARKER: Self = Self::LostChanges { cell: None, position: u64::MAX };
 
-    /// The account is served by an older copy of its fleet, so its replication rules and webhooks are paused.
-    pub const OLDER_COPY_MARKER: Self = Self::LostChanges { cell: None, position: u64::MAX };
-
     /// Returns the entry that records that objects were copied between two buckets while the account was missing
     /// changes.
     pub fn for_copy_between_buckets(source: &str, destination: &str, epoch: Epoch) -> Self {

@@ -26,7 +26,6 @@ fn entries(sequences: RangeInclusive<u64>) -> Vec<AuditEntry> {
 fn file(number: u64, sequences: RangeInclusive<u64>) -> AuditFile {
     let contents = AuditFileContents {
         is_disowned: false,
-        is_disowned: false,
         fleet: FleetId(1),
         written_at: Timestamp(number),
         previous_digest: (number > 1).then(|| format!("digest {}", number - 1)),

@@ -3,7 +3,6 @@
 use super::{get, parse_text_id, scan_prefix};
 use crate::directory::{
     keys,
-    record::target_claims::TargetClaims,
     record::{
         backups::{
             BackupConfig, BackupScheduleChangedAt, BackupTargetChangedAt, ExpiringBackups, RestoreRecord, TargetChecks,
@@ -31,10 +30,6 @@ pub fn target_checks(view: &dyn StateReader) -> Result<TargetChecks, StoreError>
 
 pub fn target_job_errors(view: &dyn StateReader) -> Result<TargetJobErrors, StoreError> {
     Ok(get(view, keys::META, TargetJobErrors::KEY)?.unwrap_or_default())
-}
-
-pub fn target_claims(view: &dyn StateReader) -> Result<TargetClaims, StoreError> {
-    Ok(get(view, keys::META, TargetClaims::KEY)?.unwrap_or_default())
 }
 
 pub fn target_claims(view: &dyn StateReader) -> Result<TargetClaims, StoreError> {

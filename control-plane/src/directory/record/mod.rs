@@ -34,7 +34,6 @@ pub mod placement;
 pub mod secrets;
 pub mod setting;
 pub mod target_claims;
-pub mod target_claims;
 pub mod workers;
 
 pub use bulkhead_api::rollout;

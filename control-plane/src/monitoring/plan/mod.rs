@@ -142,8 +142,6 @@ fn build_health_report(cx: &Context) -> Result<HealthReport, DirectoryError> {
     rules::suggest_failover(&mut detected_problems, &failover_candidates);
     let role = cx.target_claims.local_claims(&cx.directory)?.role;
     let backup_summary = rules::older_copy::report(role, &mut detected_problems, backup_summary);
-    let role = cx.target_claims.local_claims(&cx.directory)?.role;
-    let backup_summary = rules::older_copy::report(role, &mut detected_problems, backup_summary);
 
     let node_count: usize = running_cells.iter().map(|(_, record)| record.nodes.len()).sum();
     let router_count = cx

@@ -10,8 +10,6 @@ use bulkhead_model::{
 
 pub(super) const PAUSED_RULES_SUBJECT: &str = "paused rules of account";
 
-pub(super) const PAUSED_RULES_SUBJECT: &str = "paused rules of account";
-
 pub fn action_needed_problems(accounts: &AccountsNeedingAction) -> impl Iterator<Item = DetectedProblem> {
     let paused_rule_problems = accounts.with_paused_rules.iter().map(|account| {
         warning(

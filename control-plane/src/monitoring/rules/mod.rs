@@ -15,7 +15,6 @@ pub mod host_differences;
 pub mod hosts;
 mod nodes;
 pub mod older_copy;
-pub mod older_copy;
 mod operations;
 mod processes;
 mod queues;

@@ -139,10 +139,6 @@ fn finish_comparison(changes: &mut ChangeSet<'_>, last_claim: ClaimId) -> ApplyR
                 let claims = TargetClaims { is_recovered: true, ..read::backups::target_claims(changes.view)? };
                 changes.put(keys::META, TargetClaims::KEY.into(), &claims);
             }
-            if crate::upgrade::TARGET_CLAIMS.is_open_at(changes.format_version) {
-                let claims = TargetClaims { is_recovered: true, ..read::backups::target_claims(changes.view)? };
-                changes.put(keys::META, TargetClaims::KEY.into(), &claims);
-            }
             if read::has_unreviewed_token_misuse(changes.view)? {
                 changes.hold_for_token_misuse_review()?;
             }

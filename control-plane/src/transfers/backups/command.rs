@@ -11,7 +11,6 @@ use crate::directory::{
 use bulkhead_api::{BackupPoint, BackupRestore, BackupScope, BackupTarget, RestoreOutcome};
 use bulkhead_model::{AccountId, CellId, Epoch, Timestamp};
 use bulkhead_worker::backups::repository::TargetClaimId;
-use bulkhead_worker::backups::repository::TargetClaimId;
 use serde::{Deserialize, Serialize};
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -84,9 +84,6 @@ pub(super) fn run(transaction: &mut Transaction<'_>, account: AccountId, command
             if is_serving && new_restrictions.is_imposed(&Restriction::OLDER_COPY_MARKER) == Some(true) {
                 pause_outbound_deliveries(transaction, &ConfigItemRow::list_for_account(transaction, account)?)?;
             }
-            if is_serving && new_restrictions.is_imposed(&Restriction::OLDER_COPY_MARKER) == Some(true) {
-                pause_outbound_deliveries(transaction, &ConfigItemRow::list_for_account(transaction, account)?)?;
-            }
         }
         RestrictionCommand::Activate { activation, day_length_ms } => {
             let ActivateCopy {

@@ -2,12 +2,10 @@
 //! the directory.
 
 pub mod claims;
-pub mod claims;
 pub mod drill_cell;
 pub mod drill_room;
 pub mod expiry;
 pub mod history;
-pub mod older_copy;
 pub mod older_copy;
 pub mod target;
 pub mod target_check;

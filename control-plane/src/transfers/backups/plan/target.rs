@@ -2,7 +2,6 @@
 //! the restrictions (revocations of access) that are stored with the backups.
 
 use super::claims::{self, Purpose};
-use super::claims::{self, Purpose};
 use crate::{
     accounts::plan::restrictions,
     cell_client::CellError,

@@ -160,13 +160,6 @@ impl Job for RestrictionExporter {
             return Ok(RECONCILE_INTERVAL);
         }
 
-        // An older copy is reported as such.
-        if claims::role(&self.cx)? != TargetRole::Writer {
-            self.state = ExportState::new(target_and_hold);
-            target::record_job_error(&self.cx, TargetJob::RestrictionExport, None).await?;
-            return Ok(RECONCILE_INTERVAL);
-        }
-
         self.start_due_batch(target)?;
         let pause = if self.state.batch.is_some() { Duration::ZERO } else { RECONCILE_INTERVAL };
         self.advance_batch().await;
