@@ -1,6 +1,6 @@
 //! Checks and prepares the data directory, which has the layout of a host's.
 
-use crate::repair;
+use crate::regenerate;
 use anyhow::{Context as _, bail, ensure};
 use bulkhead_agent::{node_files, secrets::describe_certificate};
 use bulkhead_api::CellNode;
@@ -35,7 +35,9 @@ pub fn check(dir: &Path) -> anyhow::Result<()> {
         "{name} is a list of drives, but a standalone server uses one directory. For redundancy, see \
          docs/operators/three-servers.md"
     );
-    if ServerState::exists_at(dir) || repair::has_traces_of_server(&HostDir::new(dir)?)? {
+    let host_dir = HostDir::new(dir)?;
+    let load_state = || ServerState::load(&host_dir).context("nothing was changed, because no server has run here");
+    if regenerate::has_traces_of_server(&host_dir)? || load_state()?.is_some() {
         return Ok(());
     }
 

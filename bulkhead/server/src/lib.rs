@@ -13,7 +13,7 @@ mod environment;
 mod lifecycle;
 mod limits;
 mod parts;
-mod repair;
+mod regenerate;
 mod repair;
 mod restore;
 mod root_account;

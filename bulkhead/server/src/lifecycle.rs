@@ -9,7 +9,7 @@ use crate::{
     environment::Environment,
     limits::{DECLARATIONS_WAIT, PART_READY_TIMEOUT, RETRY_PAUSE, WAIT_LOG_INTERVAL},
     parts::Parts,
-    repair, start_message, trial, working_overrides,
+    regenerate, start_message, trial, working_overrides,
 };
 use anyhow::{Context as _, bail, ensure};
 use bulkhead_agent::node_files;
@@ -76,11 +76,11 @@ pub async fn run(
     }
 
     data_dir::check(&options.dir)?;
-    let state = ServerState::load(&HostDir::new(&options.dir)?)?;
-    let is_new = !state.as_ref().is_some_and(|state| state.is_set_up);
-    let has_data = state.is_some_and(|state| state.is_set_up && !state.is_first_start);
+    let host_dir = HostDir::new(&options.dir)?;
+    let is_new = !regenerate::is_set_up(&host_dir)?;
+    let has_data = !is_new && !matches!(ServerState::load(&host_dir), Ok(Some(state)) if state.is_first_start);
     ensure!(has_data || environment.errors.is_empty(), "{}", environment.errors.join("; "));
-    Box::pin(options.restore.check(&HostDir::new(&options.dir)?, options.file.as_deref(), is_new)).await?;
+    Box::pin(options.restore.check(&host_dir, options.file.as_deref(), is_new)).await?;
 
     let _lock = data_dir::lock(&options.dir)?;
     let mut parts = Parts::new(telemetry.metrics(), env.clone());
@@ -128,7 +128,7 @@ impl Server {
         env: Env,
     ) -> anyhow::Result<(Self, ServerState)> {
         let host_dir = HostDir::new(&options.dir)?;
-        repair::run(&host_dir, options.fleet_address)?;
+        regenerate::run(&host_dir, options.fleet_address)?;
         let saved_state = ServerState::load(&host_dir)?;
         let saved_addresses = saved_state.as_ref().map(|state| state.addresses);
         let is_new = !saved_state.as_ref().is_some_and(|state| state.is_set_up);

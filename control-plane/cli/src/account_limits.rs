@@ -24,7 +24,7 @@ use std::{str::FromStr, time::Duration};
 use tokio::time::timeout;
 
 /// How long a command waits for optional information, such as storage usage or cell capacity.
-const OPTIONAL_DETAILS_TIMEOUT: Duration = Duration::from_secs(2);
+pub(crate) const OPTIONAL_DETAILS_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The limits to set. An option that is not given changes nothing.
 #[derive(Debug, Clone, Default, Args)]

@@ -121,7 +121,15 @@ impl Command {
 
                 let deleted_objects_text =
                     if scope == DeleteScope::ListedFiles { "its files" } else { "every object under its prefix" };
-                confirmation.confirm(&format!("This deletes the archive {url} and {deleted_objects_text}."))?;
+                if confirmation.will_prompt() {
+                    // An unfinished or damaged archive has no totals.
+                    let describe = |cx: &S3CommandContext| Ok(Output::message(format_totals(open(cx)?.totals())));
+                    let totals = s3.clone().run(url.clone(), None, describe).await;
+                    let totals = totals.map_or_else(|_| "an unknown amount\n".into(), |totals| totals.render(false));
+                    confirmation.confirm(&format!(
+                        "The archive holds {totals}This deletes the archive {url} and {deleted_objects_text}."
+                    ))?;
+                }
                 s3.run(url, Some("Deleting"), move |cx| delete(cx, scope)).await
             }
         }

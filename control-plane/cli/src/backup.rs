@@ -284,7 +284,11 @@ impl Command {
             Self::Cancel { account, wait } => cancel(api, &account, wait).await,
             Self::Remove { account, yes } => {
                 let name = api.account_names([account]).await.label_for(account);
-                yes.confirm(&format!("This permanently deletes all backups of account {name}."), &account.to_string())?;
+                if yes.will_warn() {
+                    let amount = crate::deleted_amount::of_backups(api, account).await;
+                    let warning = format!("This permanently deletes all backups of account {name}. {amount}");
+                    yes.confirm(&warning, &account.to_string())?;
+                }
                 api.call(backups::DELETE_ACCOUNT_BACKUPS.with_ids(&account)).await?;
                 Ok(Output::message(format!("Deleted all backups of account {name}.")))
             }

@@ -2,10 +2,9 @@
 
 use crate::{
     Connection,
-    account_limits::StorageUsage,
+    account_limits::{OPTIONAL_DETAILS_TIMEOUT, StorageUsage},
     account_ref::AccountRef,
     endpoints::{accounts, backups, rewind},
-    limits::OPTIONAL_DETAILS_TIMEOUT,
 };
 use bulkhead_model::{
     AccountId,
@@ -15,7 +14,7 @@ use tokio::time::timeout;
 
 const UNKNOWN: &str = "an unknown amount of data";
 
-pub fn format_amount(objects: u64, bytes: u64) -> String {
+fn format_amount(objects: u64, bytes: u64) -> String {
     format!("{} with {}", format_count(objects, "object"), format_bytes(bytes))
 }
 

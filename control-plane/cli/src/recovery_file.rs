@@ -10,6 +10,7 @@ use crate::{
         rotation::{self, SavedBackupKey, SavedRecoveryFile},
     },
     host::agent_service::run_as_agent_user,
+    wording::shell_word,
 };
 use bulkhead_api::BackupTarget;
 use bulkhead_hosting::{
@@ -345,12 +346,6 @@ impl SavedTarget {
         command.extend(target.use_compliance_mode.then_some(" --compliance"));
         Ok(command)
     }
-}
-
-fn shell_word(text: &str) -> String {
-    let is_plain =
-        !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"/:._-".contains(&byte));
-    if is_plain { text.to_owned() } else { format!("'{}'", text.replace('\'', r"'\''")) }
 }
 
 fn describe_unpacked(dir: &Path, region: &str, commands: &[String]) -> String {

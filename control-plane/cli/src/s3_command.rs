@@ -19,7 +19,7 @@ use std::{
 const HELP_HEADING: &str = "S3 options";
 const REDRAW_INTERVAL: Duration = Duration::from_millis(200);
 
-#[derive(Debug, Args)]
+#[derive(Debug, Clone, Args)]
 pub struct S3Options {
     /// S3 endpoint of the fleet. Default: AWS_ENDPOINT_URL_S3, AWS_ENDPOINT_URL or the profile's endpoint_url.
     #[arg(long, help_heading = HELP_HEADING, value_name = "URL")]

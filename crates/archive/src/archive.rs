@@ -62,6 +62,10 @@ pub struct Archive<'b> {
 }
 
 impl<'b> Archive<'b> {
+    pub fn totals(&self) -> crate::FileTotals {
+        self.summary.totals
+    }
+
     pub fn open(bucket: &'b BucketClient, name: &str) -> Result<Self> {
         Self::load(bucket, ManifestMetadata::get(bucket, name)?)
     }

@@ -29,11 +29,14 @@ impl Replica {
             }
 
             // An unspecified address is valid for listening, but other nodes cannot connect to it.
-            if peer.addr == peer_address || peer_address.ip().is_unspecified() {
+            let addr = if peer_address.ip().is_unspecified() { peer.addr } else { peer_address };
+            // A node that has lost only the file with its incarnation has a new one, which later members must use.
+            let incarnation = self.inner.server.incarnation;
+            if peer.addr == addr && peer.incarnation == incarnation {
                 return Ok(());
             }
 
-            let nodes = BTreeMap::from([(self.inner.node_id.0, Peer { addr: peer_address, ..peer })]);
+            let nodes = BTreeMap::from([(self.inner.node_id.0, Peer { addr, incarnation, ..peer })]);
             let change = self.inner.raft.change_membership(ChangeMembers::SetNodes(nodes), true);
             timeout(DEFAULT_PROPOSAL_TIMEOUT, change)
                 .await

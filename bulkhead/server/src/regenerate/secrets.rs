@@ -94,7 +94,7 @@ pub fn repair(host_dir: &HostDir, may_have_hosts: bool) -> anyhow::Result<()> {
 
 /// Drops the damaged lines from the list of revoked keys, and adds those of `known_keys` that it has lost. Then removes
 /// the server's certificate if it does not fit its key and the CA, so that it is issued again.
-pub fn repair_revoked_keys(host_dir: &HostDir, known_keys: &[String]) -> anyhow::Result<()> {
+pub fn repair_revocations_and_certificate(host_dir: &HostDir, known_keys: &[String]) -> anyhow::Result<()> {
     let tls = host_dir.mutual_tls_files();
     let file = tls.revoked_keys_file();
     if file.try_exists()? {

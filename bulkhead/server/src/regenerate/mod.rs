@@ -60,7 +60,6 @@ pub fn run(host_dir: &HostDir, fleet_address: Option<IpAddr>) -> anyhow::Result<
         repair_state(host_dir, is_in_fleet, fleet_address)?;
     }
 
-    remove_unless(&host_dir.file_path("server.json"), is_json::<ServerState>)?;
     remove_unless(&host_dir.file_path("host.json"), is_json::<HostIdentity>)?;
     remove_unless(&host_dir.file_path("orders.json"), is_json::<HostDesiredState>)?;
     if !is_set_up {
@@ -70,7 +69,7 @@ pub fn run(host_dir: &HostDir, fleet_address: Option<IpAddr>) -> anyhow::Result<
     remove_unless(&node_dir(host_dir).join("node.json"), is_json::<NodeRef>)?;
     remove_unless(&host_dir.file_path("router/fleet"), |text| text.trim().parse::<FleetId>().is_ok())?;
     let desired_state = host_dir.load_desired_state()?.unwrap_or_default();
-    secrets::repair_revoked_keys(host_dir, &desired_state.revoked_keys)?;
+    secrets::repair_revocations_and_certificate(host_dir, &desired_state.revoked_keys)?;
     repair_takeover(host_dir, &desired_state)?;
     repair_fleet_files(host_dir, desired_state.config)?;
     repair_databases(host_dir)
