@@ -175,6 +175,27 @@ async fn chain_marked_damaged_is_replaced_once_even_if_clock_goes_back() {
 }
 
 #[tokio::test]
+async fn chains_are_replaced_and_pruned_as_usual_after_a_clock_was_ahead() {
+    let mut fixture = BackupFixture::new().await;
+    fixture.target.full_interval_days = 7;
+    fixture.target.keep_days = 1;
+    let repository = fixture.open_repository().await;
+    let now = fixture.env.clock.wall_time();
+    fixture.advance_clock(days(100));
+    let future_backup = fixture.put_and_back_up(&repository, "a").await.expect("backed up");
+
+    fixture.env.clock.set_manual_time(now);
+    let first_backup = fixture.put_and_back_up(&repository, "b").await.expect("backed up");
+    fixture.prune(&repository, &first_backup.chain).await.expect("nothing has expired");
+    assert_eq!(chain_names(&repository).await, [future_backup.chain, first_backup.chain.clone()]);
+
+    fixture.advance_clock(days(8));
+    let second_backup = fixture.put_and_back_up(&repository, "c").await.expect("backed up");
+    fixture.prune(&repository, &second_backup.chain).await.expect("pruned");
+    assert_eq!(chain_names(&repository).await, [first_backup.chain, second_backup.chain]);
+}
+
+#[tokio::test]
 async fn expired_chain_is_removed_only_after_newer_one_is_verified() {
     let mut fixture = BackupFixture::new().await;
     fixture.target.full_interval_days = 0;
