@@ -16,6 +16,7 @@ use super::{
 };
 use bulkhead_model::Timestamp;
 use bulkhead_raft_store::{StateReader, StoreError};
+use bulkhead_service::env::Clock;
 use std::{collections::BTreeSet, ops::Range, time::Duration};
 
 /// Returns whether `epoch` is closed, so that its blobs cannot get their first reference any more. `last_upload_epoch`
@@ -103,6 +104,17 @@ impl<R: StateReader> BlobLiveness<R> {
             grace_period,
             has_erasure_coding,
         })
+    }
+
+    /// Keeps the chunks that a recovery protects until the protection has ended by the expiry time of `clock` too. Jobs
+    /// that delete unreferenced chunks must use this.
+    ///
+    /// # Errors
+    /// Fails if the store cannot be read.
+    pub fn with_expiry_time_of(self, clock: &Clock) -> Result<Self, StoreError> {
+        let protection = keys::meta::gc_protected_epochs().get(self.view.reader())?;
+        let protection = protection.filter(|protection| clock.expiry_time_at(self.now) < protection.expires_at);
+        Ok(Self { gc_protected_epochs: protection.map_or(0..0, |protection| protection.epochs), ..self })
     }
 
     /// The index's own time in this state, which is that of its last command.

@@ -11,13 +11,21 @@ use super::{
     upload_epochs::{BlobLease, OpenEpochRequest, UploadEpochs},
     view::IndexView,
 };
-use crate::{keys, ownership_gate::OwnershipGate, read_scope};
-use bulkhead_model::{AccountId, Epoch, NodeId, RequestId, Timestamp};
+use crate::{
+    floor_hold::{self, Verdict},
+    keys,
+    ownership_gate::OwnershipGate,
+    read_scope, upgrade,
+};
+use bulkhead_model::{AccountId, Epoch, NodeId, RequestId, Timestamp, clock::ClockJump};
 use bulkhead_raft_store::{ProposeError, ReadError, Replica, SharedState, View};
 use bulkhead_service::Env;
 use bytes::Bytes;
 use std::sync::Arc;
-use tokio::time::Instant;
+use tokio::{
+    sync::Mutex,
+    time::{Instant, timeout_at},
+};
 
 /// Why a command has no outcome.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -42,6 +50,10 @@ impl From<ProposeError> for SubmitError {
     }
 }
 
+fn not_executed(reason: impl ToString) -> SubmitError {
+    SubmitError::NotExecuted(reason.to_string())
+}
+
 /// Fields of a client's request that its command carries.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct RequestMetadata {
@@ -61,13 +73,23 @@ pub struct IndexHandle {
     ownership_gate: OwnershipGate,
     /// The last state of a node that was expelled from its Raft group. If set, all reads return this state.
     expelled_state: Option<SharedState>,
+    /// Held from the [check](floor_hold::check) of a command until it is applied, so that no lock changes in between.
+    floor_hold_turn: Arc<Mutex<()>>,
 }
 
 impl IndexHandle {
     /// Creates a handle for `node` that uses the node's replica.
     pub fn new(replica: Replica, env: Env, node: NodeId) -> Self {
         let upload_epochs = Arc::new(UploadEpochs::new(&env.rng));
-        Self { replica, env, node, upload_epochs, ownership_gate: OwnershipGate::default(), expelled_state: None }
+        Self {
+            replica,
+            env,
+            node,
+            upload_epochs,
+            ownership_gate: OwnershipGate::default(),
+            expelled_state: None,
+            floor_hold_turn: Arc::default(),
+        }
     }
 
     #[must_use]
@@ -115,17 +137,50 @@ impl IndexHandle {
         deadline: Instant,
     ) -> Result<Outcome, SubmitError> {
         let RequestMetadata { request_id, routed_account_and_epoch } = metadata;
-        self.submit(
-            CommandEnvelope {
-                proposed_at: self.command_timestamp()?,
-                request_id,
-                routed_account_and_epoch,
-                request_details,
-                command,
-            },
-            deadline,
-        )
-        .await
+        let proposed_at = self.command_timestamp()?;
+        let expiry_time = self.env.clock.expiry_time();
+        let mut envelope = CommandEnvelope {
+            proposed_at,
+            expiry_time: None,
+            request_id,
+            routed_account_and_epoch,
+            request_details,
+            command,
+        };
+
+        if upgrade::EXPIRY_TIME_IN_COMMANDS.is_open_at(self.replica.format_version()) {
+            envelope.expiry_time = ClockJump::between(proposed_at, expiry_time).map(|_| expiry_time);
+        } else if floor_hold::needs_check(&envelope.command) {
+            let date = self.local_view().last_command_time().map_err(not_executed)?.max(proposed_at);
+            if self.env.clock.expiry_time_at(date) < date {
+                return Box::pin(self.check_and_submit(envelope, date, expiry_time, deadline)).await;
+            }
+        }
+        self.submit(envelope, deadline).await
+    }
+
+    /// Submits a command under the rules of [`floor_hold`].
+    async fn check_and_submit(
+        &self,
+        mut envelope: CommandEnvelope,
+        date: Timestamp,
+        expiry_time: Timestamp,
+        deadline: Instant,
+    ) -> Result<Outcome, SubmitError> {
+        let _turn = timeout_at(deadline, self.floor_hold_turn.lock()).await.map_err(not_executed)?;
+        let verdict = {
+            let view = self.linearizable_view(deadline).await.map_err(not_executed)?;
+            floor_hold::check(view.reader(), &mut envelope.command, date, expiry_time).map_err(not_executed)?
+        };
+
+        match verdict {
+            Verdict::Submit(held_deletions) => Ok(held_deletions.correct(self.submit(envelope, deadline).await?)),
+            Verdict::Reject(rejection) => Ok(Err(rejection)),
+            Verdict::Postpone => Err(not_executed(
+                "the clock has jumped during an unfinished upgrade; run `bulkhead clock confirm` if the clock is \
+                 right, and `bulkhead rollout finish`",
+            )),
+        }
     }
 
     /// Returns the timestamp for a command. Fails if this node has not agreed on the time with its peers and the index

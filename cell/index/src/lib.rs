@@ -23,6 +23,7 @@ pub mod digest;
 pub mod directory_recovery;
 pub mod encryption;
 pub mod feed;
+pub mod floor_hold;
 pub mod format;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
@@ -57,6 +58,7 @@ pub mod traffic;
 pub mod transition;
 pub mod undo;
 pub mod unsent;
+mod upgrade;
 pub mod upload_epochs;
 pub mod version;
 pub mod version_lookup;

@@ -9,7 +9,10 @@ mod rekeys;
 
 pub use rekeys::{Rekey, SecretFilter, SecretFingerprint};
 
-use crate::{AccessKeyId, CellId, Epoch, NodeId, Timestamp, clock::is_far_ahead};
+use crate::{
+    AccessKeyId, CellId, Epoch, NodeId, Timestamp,
+    clock::{is_far_ahead, limit_stored_time},
+};
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeMap, time::Duration};
 
@@ -306,12 +309,18 @@ impl Restrictions {
     /// Combines two copies of the restrictions, and limits the size of the result.
     #[must_use]
     pub fn merge(&self, other: &Self) -> Self {
+        self.merge_at(other, None)
+    }
+
+    /// Like [`Self::merge`], but a revocation that is dated far ahead of `expiry_time` makes no older entry expire.
+    #[must_use]
+    pub fn merge_at(&self, other: &Self, expiry_time: Option<Timestamp>) -> Self {
         let mut merged = self.clone();
         for (restriction, entry) in other.entries() {
             let merged_entry = merged.0.entry(restriction.clone()).or_default();
             *merged_entry = *entry.max(merged_entry);
         }
-        merged.enforce_size_limits();
+        merged.enforce_size_limits(expiry_time);
         merged
     }
 
@@ -398,7 +407,7 @@ impl Restrictions {
         }
     }
 
-    fn enforce_size_limits(&mut self) {
+    fn enforce_size_limits(&mut self, expiry_time: Option<Timestamp>) {
         self.trim_indirect_denials();
         self.combine_rekey_entries();
 
@@ -419,10 +428,10 @@ impl Restrictions {
 
         let evicted_until = self.get(&Restriction::EvictionMarker).map(|entry| entry.imposed_at);
         let last_revocation_at = self.last_revocation_at();
+        let now = expiry_time.map_or(last_revocation_at, |time| limit_stored_time(last_revocation_at, time));
         self.0.retain(|restriction, entry| {
             let is_evicted = restriction.evictable_bytes().is_some() && Some(entry.imposed_at) <= evicted_until;
-            let has_expired =
-                restriction.retention().is_some_and(|retention| entry.imposed_at.plus(retention) < last_revocation_at);
+            let has_expired = restriction.retention().is_some_and(|retention| entry.imposed_at.plus(retention) < now);
             !is_evicted && !has_expired
         });
     }

@@ -30,7 +30,7 @@ mod idempotency;
 mod identities;
 pub(crate) mod import;
 mod inline;
-mod locks;
+pub(crate) mod locks;
 mod metering;
 pub(crate) mod moves;
 mod object_copies;
@@ -139,6 +139,9 @@ impl IndexStateMachine {
         transaction.request_details = envelope.request_details;
         transaction.erasure = self.erasure;
         transaction.may_have_stale_time = envelope.proposed_at.0 == 0;
+        let known_proposal_time = Some(envelope.proposed_at).filter(|time| time.0 > 0);
+        transaction.proposer_expiry_time =
+            envelope.expiry_time.or(known_proposal_time).filter(|_| format_version >= format::V16);
 
         // Copies of an account have other cell keys, so they need not learn that a secret was encrypted again.
         let is_reencryption = matches!(envelope.command, Command::Secret(SecretCommand::Reencrypt(_)));

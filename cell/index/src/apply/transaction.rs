@@ -31,6 +31,8 @@ pub(crate) struct Transaction<'a> {
     /// Whether the node that proposed the command did not know the time, in which case [`Self::time`] may be that of a
     /// much earlier command.
     pub may_have_stale_time: bool,
+    /// The expiry time of the node that proposed the command, if it is known and the cell's format honours it.
+    pub proposer_expiry_time: Option<Timestamp>,
     /// Whether the command has only moved bytes to other blobs or changed storage classes, so that losing it in a
     /// failover loses no tenant write. See
     /// [`FeedEntry::is_storage_maintenance`](crate::feed::FeedEntry::is_storage_maintenance).
@@ -57,6 +59,7 @@ impl<'a> Transaction<'a> {
             request_details: None,
             version_origin: None,
             may_have_stale_time: false,
+            proposer_expiry_time: None,
             is_storage_maintenance: false,
             cell_state,
             capacity,
@@ -67,6 +70,13 @@ impl<'a> Transaction<'a> {
     /// Returns the time of this command, which is not before that of an earlier one unless it was [set back](crate::dates).
     pub fn time(&self) -> Timestamp {
         self.cell_state.last_applied_at
+    }
+
+    /// Returns the time for decisions that cannot be undone. It is [`Self::time`], unless that is far ahead of the
+    /// proposer's expiry time. A wrong date that another command has left in the index therefore ends no lock.
+    pub fn expiry_time(&self) -> Timestamp {
+        let limit = |expiry_time| bulkhead_model::clock::limit_stored_time(self.time(), expiry_time);
+        self.proposer_expiry_time.map_or(self.time(), limit)
     }
 
     pub fn get<T: Record>(&self, row: &Row<T>) -> Result<Option<T>, StoreError> {

@@ -55,6 +55,9 @@ pub use outcome::{
 pub struct CommandEnvelope {
     /// The time on the proposer's wall clock. `apply` uses the time of the previous command instead if that is later.
     pub proposed_at: Timestamp,
+    /// The time by which the command lets things expire, if the proposer's clock has jumped or is not agreed yet.
+    /// Otherwise that time is `proposed_at`. Requires format 16.
+    pub expiry_time: Option<Timestamp>,
     /// The id of the client's request. A retried request returns the recorded outcome and is not applied again.
     pub request_id: Option<RequestId>,
     /// The account's epoch as known to the router. If it is not the current epoch, the command is rejected with
@@ -68,7 +71,14 @@ pub struct CommandEnvelope {
 impl CommandEnvelope {
     /// Wraps a command that belongs to no client request.
     pub fn new(proposed_at: Timestamp, command: Command) -> Self {
-        Self { proposed_at, request_id: None, routed_account_and_epoch: None, request_details: None, command }
+        Self {
+            proposed_at,
+            expiry_time: None,
+            request_id: None,
+            routed_account_and_epoch: None,
+            request_details: None,
+            command,
+        }
     }
 }
 

@@ -4,7 +4,7 @@
 //! never changes what the command does.
 //!
 //! Since format 14, any bytes after the command are its `RequestDetails`: the details of the client's request for event
-//! notifications.
+//! notifications. Since format 16, they are a pair of optional values: those details, and the expiry time.
 
 use super::{NEWEST_FORMAT, V14, V16};
 use crate::{
@@ -52,15 +52,16 @@ impl Record for CommandEnvelope {
     const NEWEST_FORMAT: u8 = NEWEST_FORMAT;
 
     fn version(&self) -> u8 {
-        format_for_command(&self.command)
+        format_for_command(&self.command).max(if self.expiry_time.is_some() { V16 } else { INDEX_FORMAT_FLOOR })
     }
 
-    fn write(&self, _format: u8, bytes: Vec<u8>) -> Vec<u8> {
+    fn write(&self, format: u8, bytes: Vec<u8>) -> Vec<u8> {
         let bytes = append_unversioned(&(self.proposed_at, self.request_id, self.routed_account_and_epoch), bytes);
         let bytes = append_unversioned(&self.command, bytes);
-        match &self.request_details {
-            Some(request_details) => append_unversioned(request_details, bytes),
-            None => bytes,
+        match (&self.request_details, self.expiry_time) {
+            (None, None) => bytes,
+            (Some(request_details), None) if format < V16 => append_unversioned(request_details, bytes),
+            pair => append_unversioned(&pair, bytes),
         }
     }
 
@@ -69,13 +70,17 @@ impl Record for CommandEnvelope {
             postcard::take_from_bytes(body)?;
         let (command, trailing_bytes) = first_commands::read(format, rest)?;
 
-        let (request_details, trailing_bytes) = if format >= V14 && trailing_bytes > 0 {
-            postcard::take_from_bytes(&body[body.len() - trailing_bytes..])
-                .map(|(details, rest)| (Some(details), rest.len()))?
+        let rest = &body[body.len() - trailing_bytes..];
+        let ((request_details, expiry_time), rest) = if rest.is_empty() || format < V14 {
+            ((None, None), rest)
+        } else if format < V16 {
+            postcard::take_from_bytes(rest).map(|(details, rest)| ((Some(details), None), rest))?
         } else {
-            (None, trailing_bytes)
+            postcard::take_from_bytes(rest)?
         };
 
-        Ok((Self { proposed_at, request_id, routed_account_and_epoch, request_details, command }, trailing_bytes))
+        let envelope =
+            Self { proposed_at, expiry_time, request_id, routed_account_and_epoch, request_details, command };
+        Ok((envelope, rest.len()))
     }
 }

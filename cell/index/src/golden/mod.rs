@@ -489,6 +489,7 @@ fn all_sample_lines() -> GoldenLines {
             &format!("Command.{name}"),
             &CommandEnvelope {
                 proposed_at: Timestamp(1),
+                expiry_time: None,
                 request_id,
                 routed_account_and_epoch,
                 request_details: None,

@@ -147,13 +147,15 @@ pub(super) fn update(
     let old_restrictions = restrictions::load(transaction.view_before_command(), account)?;
     let mut new_restrictions = old_restrictions.clone();
     change(&mut new_restrictions);
+    let expiry_time = transaction.proposer_expiry_time;
 
     // `Restriction::EvictionMarker` records up to which time entries were evicted for lack of space. Keep its value if
     // an earlier call in this command has advanced it.
     if let Some(eviction_entry) = transaction.get(&keys::restrictions::entry(account, &Restriction::EvictionMarker))? {
-        new_restrictions = new_restrictions.merge(&vec![(eviction_entry.restriction, eviction_entry.state)].into());
+        let marker = vec![(eviction_entry.restriction, eviction_entry.state)].into();
+        new_restrictions = new_restrictions.merge_at(&marker, expiry_time);
     }
-    store(transaction, account, &old_restrictions, &old_restrictions.merge(&new_restrictions));
+    store(transaction, account, &old_restrictions, &old_restrictions.merge_at(&new_restrictions, expiry_time));
     Ok(())
 }
 
@@ -211,7 +213,7 @@ fn merge(transaction: &mut Transaction<'_>, account: AccountId, incoming: &Restr
         transaction.put(keys::restrictions::unreported_changes_marker(account), &());
     }
 
-    let mut merged_restrictions = local_restrictions.merge(&incoming);
+    let mut merged_restrictions = local_restrictions.merge_at(&incoming, transaction.proposer_expiry_time);
     // Impose all of the following restrictions with one timestamp, because a withdrawn grant must have the same
     // timestamp as the `StillAllowedPart` entries, which record the parts of it that are still allowed.
     let imposed_at = transaction.time().max(Timestamp(merged_restrictions.last_revocation_at().0 + 1));

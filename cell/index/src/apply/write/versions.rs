@@ -290,7 +290,7 @@ fn check_locks_and_release(
     object: &Object,
     bypass_governance: bool,
 ) -> ApplyResult<Usage> {
-    locks::check_deletion_allowed(&object.attributes, transaction.time(), bypass_governance)?;
+    locks::check_deletion_allowed(&object.attributes, transaction.expiry_time(), bypass_governance)?;
     blobs::drop_references(transaction, &object.layout)?;
     Ok(Usage { bytes: object.len, objects: 1 })
 }
