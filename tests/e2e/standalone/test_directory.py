@@ -4,7 +4,6 @@ import json
 import os
 import pty
 import re
-import shutil
 import socket
 import subprocess
 from pathlib import Path
@@ -32,10 +31,11 @@ def start_with_backups(server):
     return ("--file", file), root.fill("kept", 2)
 
 
-def other_server(server):
-    other = Server(server.programs)
-    server.others.append(other)
-    return other
+def copy_of(server):
+    copy = Server(server.programs)
+    server.others.append(copy)
+    subprocess.run(["cp", "-aT", "--sparse=always", server.data, copy.data], check=True)
+    return copy
 
 
 def prompt(server, *words):
@@ -56,8 +56,7 @@ def prompt(server, *words):
 def test_moved_directory_backs_up_with_its_own_key(server, scratch):
     options, bodies = start_with_backups(server)
     assert server.stop() == 0
-    moved = other_server(server)
-    shutil.copytree(server.data, moved.data, dirs_exist_ok=True)
+    moved = copy_of(server)
     Path(server.data, "fleet.d/backup.key").write_text("not the key of the copy")
 
     moved.start(*options)
@@ -71,8 +70,7 @@ def test_moved_directory_backs_up_with_its_own_key(server, scratch):
 def test_copy_reaches_neither_the_original_nor_its_ports(server):
     server.root().bucket("kept")
     assert server.stop() == 0
-    copy = other_server(server)
-    shutil.copytree(server.data, copy.data, dirs_exist_ok=True)
+    copy = copy_of(server)
     addresses = json.loads(Path(server.data, "server.json").read_text())["addresses"]
 
     server.start()
@@ -87,8 +85,8 @@ def test_copy_reaches_neither_the_original_nor_its_ports(server):
     copy.start()
     copy.root().bucket("new")
     for listener in listeners:
+        listener.setblocking(False)
         with listener, pytest.raises(BlockingIOError):
-            listener.setblocking(False)
             listener.accept()
 
 
@@ -127,7 +125,9 @@ def test_messages_select_the_server_and_name_none_of_its_parts(server):
     wait("the amount", lambda: "holds 2 objects with" in prompt(server, "account", "delete", "root", "--purge"))
     assert f"Data directory: {server.data}" in prompt(server, "account", "delete", "root", "--purge")
 
-    texts = [health(), server.logs(), server.run("server", "--help").stdout]
+    start_message = "\n".join(re.findall(r" INFO .*", server.logs()))
+    assert f"bulkhead --data {server.data} health" in start_message
+    texts = [health(), start_message, server.run("server", "--help").stdout]
     assert server.stop() == 0
     for text in [*texts, server.fails("account", "list")]:
         assert not re.search(r"\b(cells?|routers?|control plane)\b", text), text

@@ -20,6 +20,7 @@ use bulkhead_hosting::{
     takeover,
 };
 use bulkhead_model::FleetId;
+use bulkhead_service::env::Rng;
 use serde::de::DeserializeOwned;
 use std::{
     fs,
@@ -151,7 +152,7 @@ fn repair_databases(host_dir: &HostDir) -> anyhow::Result<()> {
     let index_dir = data_dir.join("index");
     if index_dir.try_exists()? {
         ensure!(!host_dir::sorted_dir_entries(&index_dir)?.is_empty(), "{}", missing_data_message(&index_dir));
-        remove_unless(&index_dir.join("NODE"), is_node_file)?;
+        repair_node_file(&index_dir)?;
         bulkhead_cell::redundancy::record_standalone(&data_dir)?;
     }
 
@@ -161,7 +162,10 @@ fn repair_databases(host_dir: &HostDir) -> anyhow::Result<()> {
 
     let control_plane_dir = host_dir.file_path(CONTROL_PLANE_PROCESS);
     let database_dir = bootstrap::database_path(&control_plane_dir);
-    if host_dir::sorted_dir_entries(&database_dir)?.is_empty() && BootstrapMode::load(&control_plane_dir)?.is_none() {
+    if BootstrapMode::load(&control_plane_dir)?.is_some() {
+        return Ok(());
+    }
+    if host_dir::sorted_dir_entries(&database_dir)?.is_empty() {
         bail!(
             "{} is missing or empty, so this server has lost its list of accounts and its settings. The objects are \
              not affected. Put the folder back. Otherwise remove it, and run `bulkhead control-plane recover FILE` \
@@ -170,12 +174,17 @@ fn repair_databases(host_dir: &HostDir) -> anyhow::Result<()> {
             host_dir.file_path("backups").display()
         );
     }
-    remove_unless(&database_dir.join("NODE"), is_node_file)
+    repair_node_file(&database_dir)
 }
 
-/// A database that has no peers writes this file again if it is missing.
-fn is_node_file(text: &str) -> bool {
-    text.trim_end().strip_prefix("1 ").is_some_and(|incarnation| u64::from_str_radix(incarnation, 16).is_ok())
+/// Without this file, a database would count as new. It has the node's id and a number that only peers compare.
+fn repair_node_file(database_dir: &Path) -> anyhow::Result<()> {
+    let file = database_dir.join("NODE");
+    let text = read(&file)?.unwrap_or_default();
+    if text.trim_end().strip_prefix("1 ").is_some_and(|incarnation| u64::from_str_radix(incarnation, 16).is_ok()) {
+        return Ok(());
+    }
+    replace(&file, &format!("1 {:016x}\n", Rng::from_os().u64()))
 }
 
 /// Returns `None` if the file is missing or is not text.
