@@ -208,7 +208,13 @@ impl Server {
         agent.has_node = self.has_node;
 
         let is_applied = watch::Sender::new(false);
-        let mut set_up = pin!(self.wait_for_declarations(state.is_first_start || is_restoring, is_applied.subscribe()));
+        let comparison = parts.wait_for_target_comparison();
+        let applied = self.wait_for_declarations(state.is_first_start || is_restoring, is_applied.subscribe());
+        let mut set_up = pin!(async {
+            // An older copy applies the revocations in its backups before it serves anybody.
+            timeout(PART_READY_TIMEOUT, comparison).await.context("the server has not finished checking its data")?;
+            applied.await
+        });
         let mut declarations = Box::pin(self.maintain_declarations(state, agent.watch_connection(), &is_applied));
         let mut is_open = false;
         loop {

@@ -254,7 +254,8 @@ impl Command {
                 yes.confirm(&format!("{newer_backup_warnings}{warning}"), "take-over")?;
 
                 let overview = api.call(backups::TAKE_OVER_TARGET).await?;
-                let message = "This fleet now owns the target. Start backups with `bulkhead backup start --all`.\n";
+                let message = "This fleet now owns the target. Start backups with `bulkhead backup start --all`. \
+                               `bulkhead health` lists any accounts whose paused rules need a review.\n";
                 Ok(Output::new(newer_backup_warnings + message, &overview))
             }
             Self::Detach => {

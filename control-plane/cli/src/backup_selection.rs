@@ -29,17 +29,26 @@ pub async fn list_stored_backups(api: &Connection) -> Result<Vec<StoredBackups>,
 }
 
 /// Returns a warning line for each account that another fleet has backed up since the account was restored in this
-/// fleet. This happens if the restore was only a test and the original fleet kept running.
+/// fleet. This happens if the restore was only a test and the original fleet kept running. Also lists the accounts
+/// that this fleet lacks, such as those that were created after its snapshot.
 pub async fn newer_backup_warnings(api: &Connection) -> Result<String, CliError> {
     let backed_up_accounts =
         api.call(backups::OVERVIEW).await?.accounts.into_iter().filter(|backup| backup.last_backup.is_some());
     let backed_up_accounts: Vec<_> = backed_up_accounts.map(|backup| backup.account_id).collect();
 
     let mut lines = String::new();
-    for account_backups in list_stored_backups(api)
-        .await?
-        .iter()
-        .filter(|backups| backups.cell.is_some() && !backed_up_accounts.contains(&backups.account_id))
+    let stored = list_stored_backups(api).await?;
+    for backups in
+        stored.iter().filter(|backups| backups.cell.is_none() && !backups.purged && !backups.points.is_empty())
+    {
+        let label = account_label_from_backup(backups);
+        let id = backups.account_id;
+        lines +=
+            &format!("Account {label} exists only in the backups. To get it, run `bulkhead backup restore {id}`.\n");
+    }
+
+    for account_backups in
+        stored.iter().filter(|backups| backups.cell.is_some() && !backed_up_accounts.contains(&backups.account_id))
     {
         let Some(restore) = api.call_optional(backups::LAST_RESTORE.with_ids(&account_backups.account_id)).await?
         else {

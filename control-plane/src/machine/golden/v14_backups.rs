@@ -2,10 +2,14 @@
 
 use super::{GoldenLines, sample_account_id};
 use crate::{
-    directory::record::backups::{ExpiringBackups, TargetJob, TargetJobErrors},
-    transfers::backups::command::TargetJobCommand,
+    directory::record::{
+        backups::{ExpiringBackups, TargetJob, TargetJobErrors},
+        target_claims::{MissedPeriod, TargetClaims, TargetRole},
+    },
+    transfers::backups::command::{ClaimChange, TargetJobCommand},
 };
 use bulkhead_model::Timestamp;
+use bulkhead_worker::backups::repository::TargetClaimId;
 
 #[test]
 fn backup_expiry_and_job_error_encodings_match_release() {
@@ -17,5 +21,16 @@ fn backup_expiry_and_job_error_encodings_match_release() {
     let job = TargetJob::Expiry;
     lines.add("TargetJobErrors", &TargetJobErrors { errors: [(job, "e".into())].into() });
     lines.add_command("RecordTargetJobError", TargetJobCommand::RecordTargetJobError { job, error: Some("e".into()) });
+
+    let claim = TargetClaimId { number: 1, at: Timestamp(4), random: 7 };
+    let claims = TargetClaims {
+        role: TargetRole::OlderCopy,
+        by_location: vec![("t".into(), vec![claim])],
+        missed_period: Some(MissedPeriod { since: Timestamp(1), until: Timestamp(2) }),
+        is_recovered: false,
+    };
+    let announcement = ClaimChange::Announce { location: "t".into(), parent: None, claim };
+    lines.add("TargetClaims", &claims);
+    lines.add_command("ChangeClaims", TargetJobCommand::ChangeClaims(announcement));
     lines.assert_matches(include_str!("v14_backups.txt"));
 }

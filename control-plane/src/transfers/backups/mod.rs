@@ -2,6 +2,8 @@
 
 pub(crate) mod api;
 pub mod apply;
+#[cfg(test)]
+mod claim_tests;
 pub mod command;
 pub mod controller;
 mod error;

@@ -268,11 +268,11 @@ async fn run_backup(
 
     let write_backup = |chain| jobs::write_backup(cx, (&repository, chain), source, account_info.clone()).boxed();
     let backup_point = repository::backup::back_up(&repository, source, &write_backup).await?;
+    // A snapshot from the middle of the backup knows the first claim, and a copy may have started in the meantime.
+    target::claim_for_new_files(cx, &mut repository).await?;
     let settings = crate::settings::read::values_for_backups(&cx.directory.local_view())?;
     repository.save_settings(&settings).boxed().await?;
 
-    // A snapshot from the middle of the backup knows the first claim, and a copy may have started in the meantime.
-    target::claim_for_new_files(cx, &mut repository).await?;
     // Import the restrictions that are stored in the target, because after a recovery it may be the only place that
     // still records a revocation.
     restrictions::merge_into_directory(

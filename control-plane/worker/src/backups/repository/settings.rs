@@ -3,12 +3,20 @@
 use super::{BackupError, BackupRepository, chain::damaged_error};
 use bulkhead_model::settings::SettingValue;
 use bulkhead_service::cipher::RecordCipher;
+use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
 const SETTINGS_PREFIX: &str = "settings/";
 
 /// The fleet-wide values that are not defaults, by the name of their setting.
 pub type SavedSettings = BTreeMap<String, SettingValue>;
+
+#[derive(Default, Serialize, Deserialize)]
+struct SettingsFile {
+    settings: SavedSettings,
+    /// The number of the [claim](super::claims) under which the file was written.
+    claim: Option<u32>,
+}
 
 fn settings_file(number: u32) -> String {
     format!("{SETTINGS_PREFIX}{number:08}.settings")
@@ -21,12 +29,16 @@ impl BackupRepository {
     /// Fails if the target cannot be read or written.
     pub async fn save_settings(&self, settings: &SavedSettings) -> Result<(), BackupError> {
         let last_number = self.last_settings_number().await?;
-        if self.read_settings(last_number).await?.as_ref() == Some(settings) {
+        let last_file = self.read_settings(last_number).await?.filter(|file| file.settings == *settings);
+        if let Some(last_file) = last_file
+            && !self.is_disowned(last_file.claim).await?
+        {
             return Ok(());
         }
 
         let file = settings_file(last_number.map_or(0, |number| number.saturating_add(1)));
-        let plaintext = serde_json::to_vec(settings).expect("plain data");
+        let plaintext =
+            serde_json::to_vec(&SettingsFile { settings: settings.clone(), claim: self.claim }).expect("plain data");
         let cipher = RecordCipher::new(&self.keys.all_file_keys(SETTINGS_PREFIX)[0]);
         let ciphertext = cipher.encrypt(&self.env.rng, &file, &plaintext);
 
@@ -42,8 +54,15 @@ impl BackupRepository {
     /// # Errors
     /// Fails if the target cannot be read, or if the latest file is damaged.
     pub async fn load_settings(&self) -> Result<SavedSettings, BackupError> {
-        let last_number = self.last_settings_number().await?;
-        self.read_settings(last_number).await?.ok_or_else(|| damaged_error(&settings_file(last_number.unwrap_or(0))))
+        let mut number = self.last_settings_number().await?;
+        loop {
+            let file = self.read_settings(number).await?;
+            let file = file.ok_or_else(|| damaged_error(&settings_file(number.unwrap_or(0))))?;
+            if !self.is_disowned(file.claim).await? {
+                return Ok(file.settings);
+            }
+            number = number.and_then(|number| number.checked_sub(1));
+        }
     }
 
     async fn last_settings_number(&self) -> Result<Option<u32>, BackupError> {
@@ -52,8 +71,8 @@ impl BackupRepository {
     }
 
     /// Returns `None` if the file is damaged. A target without such files has the default settings.
-    async fn read_settings(&self, number: Option<u32>) -> Result<Option<SavedSettings>, BackupError> {
-        let Some(file) = number.map(settings_file) else { return Ok(Some(SavedSettings::new())) };
+    async fn read_settings(&self, number: Option<u32>) -> Result<Option<SettingsFile>, BackupError> {
+        let Some(file) = number.map(settings_file) else { return Ok(Some(SettingsFile::default())) };
         let ciphertext = self.store.read_range(&file, None).await?.unwrap_or_default();
         let keys = self.keys.all_file_keys(SETTINGS_PREFIX);
         let plaintext = keys.iter().find_map(|key| RecordCipher::new(key).decrypt(&file, &ciphertext));

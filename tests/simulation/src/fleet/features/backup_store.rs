@@ -209,7 +209,7 @@ impl Feature for BackupStore {
             _ => {
                 fleet.log("# another fleet takes over the target");
                 let owner_json = format!(r#"{{"fleet": "{}", "since": 0}}"#, FleetId(1));
-                self.store.lock().files.insert("owners/00000001.json".into(), owner_json.into());
+                self.store.lock().files.insert("owners/01000000.json".into(), owner_json.into());
                 fleet.require(!back_up(fleet, account).await, Invariant::SingleWritableCell, || {
                     "two fleets write to one target".into()
                 });
@@ -256,9 +256,9 @@ async fn start_and_cancel_drill(fleet: &Fleet, account: usize) {
     }
 }
 
-async fn set_backup_target(fleet: &Fleet) -> bool {
+pub async fn set_backup_target(fleet: &Fleet) -> bool {
     let file_options = format!("--key-file {RUN_DIR}/fleet.key --credentials-file {RUN_DIR}/store.credentials");
-    let drill_days = if fleet.seed % 4 == 1 { 7 } else { 0 };
+    let drill_days = if fleet.seed % 4 == 1 && !fleet.layout.has_timelines { 7 } else { 0 };
     let command_line =
         format!("backup target http://{}/b {file_options} --drill-days {drill_days}", host_address(PORT, CLIENT_HOST));
     fleet.run_cli_and_record("target", None, command_line).await.is_success()

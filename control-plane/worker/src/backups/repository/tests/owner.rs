@@ -10,6 +10,7 @@ use crate::{
 use bulkhead_model::{
     FleetId, Timestamp,
     restrictions::{Restriction, Restrictions},
+    settings::{SettingValue, Value},
 };
 use std::{fs, time::Duration};
 
@@ -111,6 +112,8 @@ async fn readers_ignore_everything_that_a_disowned_copy_wrote() {
     let mut restrictions = Restrictions::default();
     restrictions.impose(Restriction::Suspension, Timestamp(1));
     copy.update_restrictions(account(), &restrictions, false).await.expect("saved");
+    let setting = SettingValue::for_all_accounts(Value::from("test"));
+    copy.save_settings(&[("name".to_owned(), setting)].into()).await.expect("saved");
     let purge = [HistoryEvent::Purged(fixture.env.clock.wall_time())];
     copy.record_events(account(), &purge).await.expect("recorded");
     assert_eq!(copy.load_restrictions(account(), false).await, Ok(restrictions));
@@ -121,6 +124,7 @@ async fn readers_ignore_everything_that_a_disowned_copy_wrote() {
     let stored = reader.stored_backups().await;
     assert_eq!((stored.points, stored.purged), (vec![real_backup.clone()], false));
     assert_eq!(reader.load_restrictions(account(), false).await, Ok(Restrictions::default()));
+    assert!(reader.load_settings().await.expect("readable").is_empty());
     assert!(is_not_owner_error(copy.remove_account(account()).await));
 
     let next_backup = fixture.put_and_back_up(&original, "later").await.expect("backed up");
