@@ -62,7 +62,7 @@ pub struct Archive<'b> {
 }
 
 impl<'b> Archive<'b> {
-    pub fn totals(&self) -> crate::manifest::FileTotals {
+    pub fn totals(&self) -> FileTotals {
         self.summary.totals
     }
 
