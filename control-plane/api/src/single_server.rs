@@ -26,7 +26,7 @@ const SPECIFIC_PHRASES: [(&str, &str); 24] = [
     ),
     ("on a control plane host that has this file", "on the server"),
     ("lost together with the fleet", "lost together with it"),
-    ("a target outside the fleet", "a target outside the server"),
+    ("outside the fleet", "outside the server"),
     ("Cell standalone", "The server"),
     ("cell standalone", "the server"),
     ("node standalone-1", "the server"),
