@@ -24,6 +24,7 @@ use bulkhead_api::{
 };
 use bulkhead_model::{
     AccountId, CellId,
+    clock::is_far_ahead,
     text::{format_bytes, format_count},
 };
 use bulkhead_service::env::Clock;
@@ -359,7 +360,10 @@ async fn start(api: &Connection, scope: &BackupScope, wait: WaitOption) -> Resul
         backup.last_error.is_none()
             && due_time_by_account
                 .get(&backup.account_id)
-                .is_some_and(|due| backup.last_backup.as_ref().is_none_or(|last| last.at < *due))
+                // A backup that is dated in the future is an old one, from a clock that was ahead.
+                .is_some_and(|due| {
+                    backup.last_backup.as_ref().is_none_or(|last| last.at < *due || is_far_ahead(last.at, *due))
+                })
     };
 
     let mut progress = Progress::start();
