@@ -69,6 +69,9 @@ const FLEET_CASES: &[Case] = &[
         ))
     }),
     ("standalone_cell_survives_crashes_and_drains_into_a_fleet", || replay(["1 0:standalone:0:0"])),
+    ("backups_survive_snapshots_copies_and_wrong_clocks", || {
+        runner::run_timeline_seeds(if is_extended_test_run() { 300 } else { 4 })
+    }),
     ("old_cell_of_nine_voters_keeps_its_placement", || replay(["1 0:old-large-cell:0:0"])),
     ("coding_works_with_transfers_and_lost_disks", || {
         replay([

@@ -11,7 +11,8 @@ use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet};
 
 pub const MINUTE_MS: u64 = 60_000;
-pub const DAY_MS: u64 = 24 * 60 * MINUTE_MS;
+pub const HOUR_MS: u64 = 60 * MINUTE_MS;
+pub const DAY_MS: u64 = 24 * HOUR_MS;
 /// An upper bound on the difference between the clocks of two machines.
 pub const CLOCK_SKEW_MS: u64 = 100;
 

@@ -2,6 +2,7 @@
 //! of the special steps below, so that the recorded regression runs without those steps replay unchanged.
 
 use super::{
+    features::timelines,
     programs::{CellNumber, STANDALONE_CELL, admin_address},
     steps::Step,
 };
@@ -54,6 +55,8 @@ pub struct FleetLayout {
     pub has_built_in_worker: bool,
     pub is_disaster: bool,
     pub has_standalone_cell: bool,
+    /// Whether the run has snapshots, copies and wrong clocks. Its fleet has one cell, one router and no workers.
+    pub has_timelines: bool,
     has_deduplication: bool,
     has_erasure_coding: bool,
 }
@@ -91,11 +94,22 @@ impl FleetLayout {
             has_built_in_worker: seed % 4 == 3 && !has_step(&[WORKERS_REPLICATION_STEP]),
             is_disaster: has_step(&[DISASTER_STEP]),
             has_standalone_cell: has_step(&[STANDALONE_STEP]),
+            has_timelines: seed >= timelines::FIRST_SEED,
             has_deduplication: has_step(&["put-overlapping", "copy-range"]),
             has_erasure_coding: has_step(&[ERASURE_CODING_STEP]),
         };
 
-        if layout.has_standalone_cell {
+        if layout.has_timelines {
+            let has_three_servers = timelines::has_three_servers(seed);
+            Self {
+                cell_count: usize::from(has_three_servers),
+                first_cell_node_count: three_if_else_one(has_three_servers),
+                control_plane_node_count: three_if_else_one(has_three_servers),
+                has_built_in_worker: true,
+                has_standalone_cell: !has_three_servers,
+                ..layout
+            }
+        } else if layout.has_standalone_cell {
             Self { cell_count: 0, first_cell_node_count: 1, control_plane_node_count: 1, ..layout }
         } else {
             layout
@@ -112,7 +126,7 @@ impl FleetLayout {
     }
 
     pub fn is_single_large_cell(self) -> bool {
-        self.cell_count == 1 && !self.is_disaster
+        self.cell_count == 1 && !self.is_disaster && !self.has_timelines
     }
 
     /// Returns the hosts of the nodes with which a cell is created.

@@ -15,6 +15,7 @@ mod programs;
 mod provisioner;
 mod run;
 pub mod runner;
+mod sites;
 mod steps;
 mod tenant;
 mod transfer_observer;

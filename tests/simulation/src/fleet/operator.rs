@@ -165,7 +165,10 @@ impl Fleet {
     /// `is_warning_required` returns true.
     pub async fn expect_health_warning(&self, expected_text: &str, is_warning_required: impl Fn() -> bool) {
         let command_result = self.run_cli("health").await;
+        // An older copy is reported in place of the problems with its backups.
+        let is_replaced = expected_text.starts_with("account-backup") && command_result.text.contains("older-copy");
         let is_unreported = command_result.output.is_some()
+            && !is_replaced
             && !command_result.text.contains(expected_text)
             && !command_result.text.contains("health-unknown");
         self.increment_counter("health checks".into());

@@ -95,6 +95,11 @@ impl SimulatedProvisioner {
         self.cells.lock().len() + 1
     }
 
+    /// Prepares for a new fleet, whose cells have the same names as those of the lost one.
+    pub fn forget_cells(&self) {
+        self.cells.lock().clear();
+    }
+
     /// Removes the machines of a cell with their disks.
     pub fn destroy_cell(&self, cell: CellNumber) {
         if self.cells.lock().insert(cell, Vec::new()).is_none_or(|nodes| nodes.is_empty()) {

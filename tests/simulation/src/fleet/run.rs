@@ -2,7 +2,7 @@
 //! operations after the faults have ended, and checks it.
 
 use super::{
-    features::{self, Actor, Feature, Invariant, endpoints},
+    features::{self, Actor, Feature, Invariant, endpoints, timelines},
     history::{DAY_MS, Event, History, MINUTE_MS, Outcome},
     layout::{DISASTER_STEP, FleetLayout},
     object_audit,
@@ -42,7 +42,7 @@ pub struct Fleet {
     pub provisioner: Arc<SimulatedProvisioner>,
     pub tenants: OnceCell<Vec<Tenant>>,
     pub features: Vec<Box<dyn Feature>>,
-    pub http_client: OnceCell<Client>,
+    pub http_client: RefCell<Option<Client>>,
     pub cli_parser: RefCell<clap::Command>,
     history: RefCell<History>,
     /// The operator's actions that are running.
@@ -51,21 +51,36 @@ pub struct Fleet {
     pub has_violation: Cell<bool>,
 }
 
+/// The simulated time for which a check is retried: 20 seconds, or as many as `SIM_PATIENCE` says.
+pub fn patience_ms() -> u64 {
+    let seconds: u64 = std::env::var("SIM_PATIENCE").map_or(20, |text| text.parse().expect("a number of seconds"));
+    seconds * 1_000
+}
+
+/// Starts the machines of a fleet that has no cells yet.
+pub fn start_new_fleet(world: &mut SimulatedWorld, layout: FleetLayout, provisioner: &Arc<SimulatedProvisioner>) {
+    for id in layout.control_plane_hosts() {
+        BootstrapMode::NewFleet.save(&programs::data_dir(id)).expect("a new directory");
+        world.add_and_start_host(id, Program::control_plane(id, layout, Arc::clone(provisioner)));
+    }
+
+    if layout.has_timelines {
+        return world.add_and_start_host(ROUTER_HOSTS[0], Program::router(ROUTER_HOSTS[0], layout));
+    }
+
+    ROUTER_HOSTS.into_iter().for_each(|id| world.add_and_start_host(id, Program::router(id, layout)));
+    for (region, workers) in REGIONS.into_iter().zip(WORKER_HOSTS) {
+        workers.into_iter().for_each(|id| world.add_and_start_host(id, Program::worker(id, region, layout)));
+    }
+}
+
 impl Fleet {
     pub fn new(seed: u64, steps: &[Step], world: &mut SimulatedWorld) -> Self {
         let layout = FleetLayout::for_run(seed, steps);
         let has_endpoints = steps.iter().any(|step| endpoints::are_enabled_by(step.action));
         let provisioner = Arc::new(SimulatedProvisioner::new(layout, has_endpoints, world.handle.clone()));
         programs::write_shared_files(layout);
-        for id in layout.control_plane_hosts() {
-            BootstrapMode::NewFleet.save(&programs::data_dir(id)).expect("a new directory");
-            world.add_and_start_host(id, Program::control_plane(id, layout, Arc::clone(&provisioner)));
-        }
-
-        ROUTER_HOSTS.into_iter().for_each(|id| world.add_and_start_host(id, Program::router(id, layout)));
-        for (region, workers) in REGIONS.into_iter().zip(WORKER_HOSTS) {
-            workers.into_iter().for_each(|id| world.add_and_start_host(id, Program::worker(id, region, layout)));
-        }
+        start_new_fleet(world, layout, &provisioner);
 
         let cell_losses = Arc::clone(&provisioner.cell_losses);
         let version_changing_event_kinds = features::actions()
@@ -83,12 +98,13 @@ impl Fleet {
             provisioner,
             tenants: OnceCell::new(),
             features: match layout {
+                _ if layout.has_timelines => features::for_timelines(),
                 _ if layout.is_disaster => features::for_disaster_scenario(),
                 _ if layout.has_standalone_cell => features::for_standalone_scenario(),
                 _ if layout.is_single_large_cell() => features::for_single_large_cell(),
                 _ => features::all(),
             },
-            http_client: OnceCell::new(),
+            http_client: RefCell::default(),
             cli_parser: bulkhead_cli::Arguments::command().into(),
             history: History { version_changing_event_kinds, cell_losses, ..History::default() }.into(),
             running_operator_actions: RefCell::default(),
@@ -103,6 +119,10 @@ impl Fleet {
         }
 
         self.log("# the fleet is set up");
+        if self.layout.has_timelines {
+            return timelines::run(self, steps).await;
+        }
+
         // A disaster run has its own checks. Its other steps only select the machine layout and are not performed.
         if let Some(disaster) = steps.iter().find(|step| step.action.name == DISASTER_STEP) {
             return self.perform_step(*disaster).await;
@@ -204,9 +224,9 @@ impl Fleet {
         }
     }
 
-    /// Retries `attempt` for up to 20 simulated seconds.
+    /// Retries `attempt` for up to [`patience_ms`].
     pub async fn eventually<T>(&self, attempt: impl AsyncFn() -> Result<T, String>) -> Result<T, String> {
-        self.retry_for(20_000, attempt).await
+        self.retry_for(patience_ms(), attempt).await
     }
 
     /// Retries `attempt` for up to `timeout_ms` simulated milliseconds.
@@ -284,11 +304,20 @@ impl Fleet {
         println!("{:8.3}  {line}", elapsed_ms() as f64 / 1e3);
     }
 
-    /// Reports a violation of the invariant unless the condition holds.
+    /// Reports a violation of the invariant unless the condition holds. A violation is only logged if it contains one
+    /// of the texts in `SIM_IGNORE`, which are separated by `|`.
     pub fn require(&self, condition: bool, invariant: Invariant, describe: impl FnOnce() -> String) {
-        if !condition {
-            self.has_violation.set(true);
-            println!("BROKEN {invariant}: {}", describe());
+        if condition {
+            return;
         }
+
+        let violation = format!("{invariant}: {}", describe());
+        let ignored_texts = std::env::var("SIM_IGNORE").unwrap_or_default();
+        if ignored_texts.split('|').any(|text| !text.is_empty() && violation.contains(text)) {
+            return self.log(format!("# ignored: {violation}"));
+        }
+
+        self.has_violation.set(true);
+        println!("BROKEN {violation}");
     }
 }

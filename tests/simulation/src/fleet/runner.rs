@@ -2,7 +2,7 @@
 //! reports what the runs have covered.
 
 use super::{
-    features::{self, Actor, disasters},
+    features::{self, Actor, disasters, timelines},
     run::Fleet,
     steps::{self, Step},
     world::{CURRENT_HOST, SimulatedWorld, elapsed_ms},
@@ -25,10 +25,12 @@ use tracing_subscriber::{EnvFilter, fmt::format::Writer};
 const REGRESSION_RUNS: &str = include_str!("found.txt");
 /// Short runs, in the same format, that increment the required coverage counters which few random seeds reach.
 const COVERAGE_RUNS: &str = include_str!("rare.txt");
+/// The same for the runs with snapshots, copies and wrong clocks.
+const TIMELINE_RUNS: &str = include_str!("timelines.txt");
 const COVERAGE_COUNTS_PREFIX: &str = "COUNTS ";
-/// The only environment variables that a run sees. The second selects a deliberate bug in the build that `make mutants`
+/// The only environment variables that a run sees. The last selects a deliberate bug in the build that `make mutants`
 /// tests.
-const INHERITED_ENV_VARS: [&str; 2] = ["SIM_LOG", "BULKHEAD_MUTANT"];
+const INHERITED_ENV_VARS: [&str; 4] = ["SIM_LOG", "SIM_IGNORE", "SIM_PATIENCE", "BULKHEAD_MUTANT"];
 
 type CoverageCounts = BTreeMap<String, u64>;
 
@@ -154,20 +156,23 @@ impl Run {
     }
 }
 
-/// Performs the runs on all cores until one fails, and adds up their coverage counters.
+/// Performs the runs on all cores, and adds up their coverage counters. Stops at the first that fails, unless
+/// `SIM_KEEP_GOING` is set.
 fn run_all(runs: &[Run]) -> Result<CoverageCounts, String> {
     let next_run_index = AtomicUsize::new(0);
     let sums = Mutex::new(CoverageCounts::new());
     let failed_run = Mutex::new(None);
+    let keeps_going = std::env::var_os("SIM_KEEP_GOING").is_some();
     let work = || {
-        while let Some(run) =
-            runs.get(next_run_index.fetch_add(1, Ordering::Relaxed)).filter(|_| failed_run.lock().is_none())
+        while let Some(run) = runs
+            .get(next_run_index.fetch_add(1, Ordering::Relaxed))
+            .filter(|_| keeps_going || failed_run.lock().is_none())
         {
             let (output, violation) = run.run_in_subprocess()?;
             if let Some(violation) = violation {
                 println!("seed {}: {violation}", run.seed);
                 failed_run.lock().get_or_insert(run.clone());
-                break;
+                continue;
             }
 
             let counts = output.lines().find_map(|line| {
@@ -257,6 +262,21 @@ pub fn run_disaster_seeds(count: u64) -> Result<(), String> {
     run_seeds(disasters::FIRST_SEED, count)
 }
 
+/// Runs seeds with snapshots, copies and wrong clocks, and the runs that reach each of their situations.
+pub fn run_timeline_seeds(count: u64) -> Result<(), String> {
+    let mut runs = parse_runs(TIMELINE_RUNS.lines())?;
+    runs.extend((timelines::FIRST_SEED..timelines::FIRST_SEED + count).map(Run::for_seed));
+    let counts = run_all(&runs)?;
+    println!("{counts:?}");
+
+    let zero_counters: Vec<_> =
+        timelines::REQUIRED_COUNTERS.into_iter().filter(|name| !counts.contains_key(*name)).collect();
+    if zero_counters.is_empty() {
+        return Ok(());
+    }
+    Err(format!("some rules never applied, because these counts are zero: {}", zero_counters.join(", ")))
+}
+
 pub fn regression_runs_pass() -> Result<(), String> {
     replay(REGRESSION_RUNS.lines())
 }
@@ -282,7 +302,7 @@ pub fn run_scenarios(scenarios: &[&str]) -> Result<(), String> {
 }
 
 pub fn same_seed_gives_same_fleet_run() -> Result<(), String> {
-    let mut runs = [1, 2].map(Run::for_seed);
+    let mut runs = [1, 2, timelines::FIRST_SEED].map(Run::for_seed);
     runs[1].steps.push("0:enable-endpoints:0:0".parse()?);
     runs[0].steps.extend(["0:several-disks:0:0".parse::<Step>()?, "0:empty-disk:0:0".parse()?]);
     for run in runs {

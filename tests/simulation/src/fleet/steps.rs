@@ -2,7 +2,7 @@
 //! with fewer of them.
 
 use super::{
-    features::{self, Action, Actor, disasters, endpoints},
+    features::{self, Action, Actor, disasters, endpoints, timelines},
     layout::FleetLayout,
 };
 use crate::entropy::splitmix64;
@@ -104,6 +104,12 @@ pub fn steps_for_seed(seed: u64) -> Vec<Step> {
         account: usize::from(rng.below(4) == 0),
         step_seed: rng.below(RANDOM_STEP_SEED_LIMIT),
     };
+
+    if seed >= timelines::FIRST_SEED {
+        // These steps run one after the other, so their start times only number them.
+        let action = |name| *actions.iter().find(|action| action.name == name).expect("an action");
+        return (0..).zip(timelines::choose_actions(&rng)).map(|(number, name)| step(number, action(name))).collect();
+    }
 
     if seed >= disasters::FIRST_SEED {
         let actions = actions.iter().filter(|action| disasters::actions_for_seed(seed).contains(&action.name));

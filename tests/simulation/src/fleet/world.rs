@@ -1,6 +1,9 @@
 //! The machines of a simulated fleet and the network between them, advanced one millisecond at a time.
 
-use super::programs::{CellNumber, Program};
+use super::{
+    programs::{CellNumber, Program},
+    sites::{self, Site},
+};
 use crate::{
     connection::{self, ConnectionHandler},
     entropy::splitmix64,
@@ -52,6 +55,8 @@ pub fn elapsed_ms() -> u64 {
 
 struct Sockets {
     host: HostId,
+    /// The site whose machines this host reaches.
+    site: AtomicUsize,
     network: Network,
     clock: Clock,
     listeners: Mutex<BTreeMap<u16, Acceptor>>,
@@ -60,7 +65,8 @@ struct Sockets {
 impl Dialer for Sockets {
     fn dial(&self, to: &Uri) -> BoxFuture<'static, io::Result<Box<dyn AsyncStream>>> {
         let port = to.port_u16().expect("every simulated address has a port");
-        let connecting = connection::connect(self.network.clone(), self.host, HostId::from(port % 1_000), port);
+        let to = sites::host_at(self.site.load(Ordering::Relaxed), HostId::from(port % 1_000));
+        let connecting = connection::connect(self.network.clone(), self.host, to, port);
         Box::pin(async move { Ok(Box::new(connecting.await?) as Box<dyn AsyncStream>) })
     }
 }
@@ -84,14 +90,21 @@ pub struct Process {
     restart_signal: Arc<Notify>,
     ran_until_ms: u64,
     busy_until_ms: u64,
+    /// How far the machine's clock is ahead of the true time.
+    clock_error_ms: i64,
 }
 
 impl Process {
     fn new(host: HostId, now_ms: u64, seed: u64, network: &Network) -> Self {
         let machine = RunningMachine::new(now_ms, seed);
         machine.disk_latency.set_max_delay(Duration::from_millis(1));
-        let sockets =
-            Sockets { host, network: network.clone(), clock: machine.clock.clone(), listeners: Mutex::default() };
+        let sockets = Sockets {
+            host,
+            site: sites::site_of(host).into(),
+            network: network.clone(),
+            clock: machine.clock.clone(),
+            listeners: Mutex::default(),
+        };
         let (replica_and_chunk_store, restart_signal) = Default::default();
         Self {
             machine,
@@ -100,7 +113,14 @@ impl Process {
             restart_signal,
             ran_until_ms: now_ms,
             busy_until_ms: now_ms + 50,
+            clock_error_ms: 0,
         }
+    }
+
+    fn set_clock(&mut self, now_ms: u64, clock_error_ms: i64) {
+        self.clock_error_ms = clock_error_ms;
+        let time = (START_WALL_TIME_MS + now_ms).saturating_add_signed(clock_error_ms);
+        self.machine.clock.set_manual_time(Timestamp(time));
     }
 
     fn connection_handler(&self) -> ConnectionHandler {
@@ -120,7 +140,7 @@ impl Process {
     fn run_until(&mut self, until_ms: u64) {
         if self.ran_until_ms < until_ms {
             self.ran_until_ms = until_ms;
-            self.with_machine(|machine| machine.run_until(until_ms, 0));
+            self.with_machine(|machine| machine.run_until(until_ms, self.clock_error_ms));
         }
     }
 
@@ -175,8 +195,11 @@ pub struct SimulatedWorld {
     partitions: Vec<Vec<HostId>>,
     /// Sets of links on which nothing passes in either direction.
     cut_links: Vec<Vec<(HostId, HostId)>>,
-    rng: Rng,
-    now_ms: u64,
+    pub rng: Rng,
+    /// The true time since the start of the run.
+    pub now_ms: u64,
+    /// How far the time source of all machines is ahead of the true time. The clients' clock is always right.
+    clock_error_ms: i64,
 }
 
 impl SimulatedWorld {
@@ -186,7 +209,7 @@ impl SimulatedWorld {
         let client_process = Process::new(CLIENT_HOST, 0, rng.u64(), &network);
         drop(client_process.machine.connection_handler.set(client_process.connection_handler()));
         let (handle, hosts, partitions, cut_links) = Default::default();
-        Self { network, handle, hosts, client_process, partitions, cut_links, rng, now_ms: 0 }
+        Self { network, handle, hosts, client_process, partitions, cut_links, rng, now_ms: 0, clock_error_ms: 0 }
     }
 
     /// Simulates until `scenario` has finished on the clients' machine.
@@ -260,7 +283,8 @@ impl SimulatedWorld {
         }
 
         self.network.power_on(id);
-        let process = Process::new(id, self.now_ms, self.rng.u64(), &self.network);
+        let mut process = Process::new(id, self.now_ms, self.rng.u64(), &self.network);
+        process.set_clock(self.now_ms, self.clock_error_ms);
         let startup = host.program.start(process.machine.env.clone());
         let connection_handler = process.connection_handler();
         let machine_connection_handler = Arc::clone(&process.machine.connection_handler);
@@ -368,7 +392,21 @@ impl SimulatedWorld {
         }
     }
 
-    /// Moves all clocks forward at once, as if every machine had been paused.
+    /// Makes the clients' new connections lead to the machines of `site`.
+    pub fn connect_clients_to(&self, site: Site) {
+        self.client_process.sockets.site.store(site, Ordering::Relaxed);
+    }
+
+    /// Sets the wall clocks of all machines to the true time plus `clock_error_ms`. No time passes.
+    pub fn set_clock_error(&mut self, clock_error_ms: i64) {
+        self.clock_error_ms = clock_error_ms;
+        for process in self.hosts.values_mut().filter_map(|host| host.process.as_mut()) {
+            process.run_until(self.now_ms);
+            process.set_clock(self.now_ms, clock_error_ms);
+        }
+    }
+
+    /// Moves the true time and all clocks forward at once, as if every machine had been paused.
     pub fn jump_clocks(&mut self, duration_ms: u64) {
         let previous_ms = self.now_ms;
         self.now_ms += duration_ms;
@@ -377,7 +415,7 @@ impl SimulatedWorld {
             self.hosts.values_mut().filter_map(|host| host.process.as_mut()).chain([&mut self.client_process])
         {
             process.run_until(previous_ms);
-            process.machine.clock.set_manual_time(Timestamp(START_WALL_TIME_MS + self.now_ms));
+            process.set_clock(self.now_ms, process.clock_error_ms);
             process.with_machine(|machine| {
                 machine.runtime.block_on(tokio::time::advance(Duration::from_millis(duration_ms)))
             });

@@ -1,7 +1,7 @@
 //! Checks in the fleet simulation that every problem that `health` reports clears by itself, or when the operator
 //! follows its advice.
 
-use super::{Feature, backups, cells};
+use super::{Feature, Invariant, backups, cells};
 use crate::fleet::{oracle::exemptions, run::Fleet, steps::ACCOUNT_COUNT};
 use async_trait::async_trait;
 use bulkhead_api::health::{self, Problem, ProblemKind};
@@ -14,8 +14,7 @@ impl Feature for Health {
         let mut result = Ok(());
         for account in 0..ACCOUNT_COUNT {
             if has_paused_event_deliveries(fleet, account).await {
-                let confirm_command = format!("account timers {} --confirm --yes", fleet.account_id(account));
-                fleet.run_cli_and_record("confirm-rules", account, confirm_command).await;
+                confirm_rules(fleet, account).await;
                 result = Err("deliveries are paused".to_owned());
             }
         }
@@ -26,6 +25,9 @@ impl Feature for Health {
             match (kind, account) {
                 _ if exemptions::is_expected_health_problem(&fleet.history(), &problem) => continue,
                 (ProblemKind::AccountBackupOld, Some(account)) => drop(backups::back_up(fleet, account).await),
+                // The clocks of these runs are always right, but machines are down while days pass.
+                (ProblemKind::ClockJumped, _) => fleet.run_suggested_command(recommended_action, "clock confirm").await,
+                (ProblemKind::OlderCopy, _) => take_over_target(fleet, &problem).await,
                 (ProblemKind::BackupTargetUnusable, _) => {
                     let is_advised = |account: &usize| {
                         *recommended_action == format!("bulkhead backup start {}", fleet.account_id(*account))
@@ -48,6 +50,23 @@ impl Feature for Health {
 
         result
     }
+}
+
+/// Declares the fleet to be the real one. Only a control plane whose disks were rolled back can be an older copy.
+async fn take_over_target(fleet: &Fleet, problem: &Problem) {
+    let was_recovered = fleet.history().has_event_since(0, 0, &["recover"]);
+    fleet.require(was_recovered, Invariant::OriginalIgnoresCopy, || problem.description.clone());
+
+    if fleet.run_cli_and_record("take-over", None, "backup take-over --yes".into()).await.is_success() {
+        for account in 0..ACCOUNT_COUNT {
+            confirm_rules(fleet, account).await;
+        }
+    }
+}
+
+async fn confirm_rules(fleet: &Fleet, account: usize) {
+    let command_line = format!("account timers {} --confirm --yes", fleet.account_id(account));
+    fleet.run_cli_and_record("confirm-rules", account, command_line).await;
 }
 
 async fn has_paused_event_deliveries(fleet: &Fleet, account: usize) -> bool {

@@ -46,6 +46,7 @@ mod secrets;
 mod sharing;
 mod standalone;
 mod standbys;
+pub mod timelines;
 mod upgrades;
 mod webhooks;
 mod workers;
@@ -96,6 +97,7 @@ pub fn all() -> Vec<Box<dyn Feature>> {
         Box::new(secrets::SecretRotation),
         Box::<rekeys::Rekeys>::default(),
         Box::new(declarations::Declarations),
+        Box::new(timelines::Timelines),
     ]
 }
 
@@ -136,6 +138,16 @@ pub fn for_standalone_scenario() -> Vec<Box<dyn Feature>> {
         Box::new(moves::Moves),
         Box::new(health::Health),
         Box::new(leaks::Leaks),
+    ]
+}
+
+/// Returns the features that prepare the fleet for a run with snapshots, copies and wrong clocks.
+pub fn for_timelines() -> Vec<Box<dyn Feature>> {
+    vec![
+        Box::new(cells::Cells),
+        Box::new(standalone::Standalone),
+        Box::new(accounts::Accounts),
+        Box::<backup_store::BackupStore>::default(),
     ]
 }
 
@@ -269,6 +281,11 @@ pub enum Invariant {
     RevokedStaysRevoked,
     LossesReported,
     ImportsPreserved,
+    BackupsRestorable,
+    NothingExpiresEarly,
+    OriginalIgnoresCopy,
+    OlderCopyReported,
+    ClockRecovers,
 }
 
 impl fmt::Display for Invariant {
@@ -293,6 +310,11 @@ impl fmt::Display for Invariant {
             Self::RevokedStaysRevoked => "a revocation holds while any record of it survives",
             Self::LossesReported => "a command or health reports every loss",
             Self::ImportsPreserved => "only the importer changes an open bucket, and its versions keep their identity",
+            Self::BackupsRestorable => "every successful backup restores what the account had",
+            Self::NothingExpiresEarly => "no lock opens and nothing expires before its true time",
+            Self::OriginalIgnoresCopy => "an original keeps backing up, and applies nothing from a copy",
+            Self::OlderCopyReported => "an older copy is reported, and writes nothing to the backup target",
+            Self::ClockRecovers => "when the clock returns, everything works without an operator",
         };
 
         write!(f, "rule {} ({text})", *self as u8)

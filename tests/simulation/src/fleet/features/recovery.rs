@@ -9,6 +9,7 @@ use crate::{
         oracle::{exemptions, inventory::Inventory},
         programs::{Program, ROUTER_HOSTS, data_dir},
         run::Fleet,
+        sites::copy_files,
         steps::Step,
         world::SimulatedWorld,
     },
@@ -20,11 +21,7 @@ use bulkhead_api::RecoveryStatus;
 use bulkhead_hosting::bootstrap::{self, BootstrapMode};
 use bulkhead_model::RoutingTable;
 use bulkhead_raft_store::MemoryDisk;
-use std::{
-    cell::RefCell,
-    fs, io,
-    path::{Path, PathBuf},
-};
+use std::{cell::RefCell, fs, io, path::PathBuf};
 
 #[derive(Clone)]
 enum RecoverySource {
@@ -45,15 +42,6 @@ pub fn control_plane_disk(world: &mut SimulatedWorld, id: HostId) -> &mut Memory
         Some(Program::ControlPlane(_, disk, _)) => disk,
         _ => panic!("host {id} does not run the control plane"),
     }
-}
-
-fn copy_files(from: &Path, to: &Path) -> io::Result<()> {
-    if !from.is_dir() {
-        return fs::copy(from, to).map(drop);
-    }
-    fs::create_dir_all(to)?;
-    fs::read_dir(from)?
-        .try_for_each(|entry| entry.and_then(|entry| copy_files(&entry.path(), &to.join(entry.file_name()))))
 }
 
 /// Replaces the data of a stopped control plane. For a recovery it writes the same files as `control-plane recover`,

@@ -17,7 +17,7 @@ const REVOKE: &str = "revoke";
 const CHECKED_AFTER_ROLLBACK_COUNTER: &str = "revocations checked after a failover or restore";
 /// The account that grants and revokes access. It grants all access during the set-up, so every copy and backup
 /// includes the grants.
-const ACCOUNT: usize = 0;
+pub const ACCOUNT: usize = 0;
 /// The chosen key ids, each with whether it is rotated instead of deleted.
 const CHOSEN_KEYS: [(&str, bool); 2] = [("rotated/key", true), ("deleted@key", false)];
 const FIRST_SECRET: &str = "the first secret";
@@ -39,11 +39,11 @@ enum RevocationKind {
 }
 
 #[derive(Clone)]
-struct GrantedAccess {
-    name: String,
+pub struct GrantedAccess {
+    pub name: String,
     /// A request that tests the access. It reads an object that does not exist, and so gets 404 only if it is allowed.
-    access_test_request: Request,
-    revocation: Revocation,
+    pub access_test_request: Request,
+    pub revocation: Revocation,
     /// Text that a cell's records contain only if they include the revocation.
     search_text: String,
     /// The same for the disks of the control plane.
@@ -51,7 +51,7 @@ struct GrantedAccess {
 }
 
 #[derive(Clone)]
-enum Revocation {
+pub enum Revocation {
     Request(Box<Request>),
     Command(String),
 }
@@ -132,6 +132,18 @@ async fn grant_chosen_key(fleet: &Fleet, id: &str, is_rotated: bool) -> GrantedA
     }
 }
 
+/// Grants one access of each kind. Share links are optional, because they expire after a week.
+pub async fn grant_all(fleet: &Fleet, includes_share_link: bool) -> Vec<GrantedAccess> {
+    let mut grants = Vec::new();
+    for kind in REVOCATION_KINDS.into_iter().filter(|kind| includes_share_link || *kind != RevocationKind::ShareLink) {
+        grants.push(grant(fleet, kind).await);
+    }
+    for (id, is_rotated) in CHOSEN_KEYS {
+        grants.push(grant_chosen_key(fleet, id, is_rotated).await);
+    }
+    grants
+}
+
 #[async_trait(?Send)]
 impl Feature for Revocations {
     fn actions(&self) -> Vec<Action> {
@@ -147,14 +159,7 @@ impl Feature for Revocations {
     }
 
     async fn set_up(&self, fleet: &Fleet) {
-        for kind in REVOCATION_KINDS {
-            let access = grant(fleet, kind).await;
-            self.0.borrow_mut().push(access);
-        }
-        for (id, is_rotated) in CHOSEN_KEYS {
-            let access = grant_chosen_key(fleet, id, is_rotated).await;
-            self.0.borrow_mut().push(access);
-        }
+        self.0.replace(grant_all(fleet, true).await);
     }
 
     async fn perform_action(&self, fleet: &Fleet, step: Step) {

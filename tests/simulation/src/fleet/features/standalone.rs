@@ -9,7 +9,7 @@ use crate::{
         programs::{Program, REGIONS, ROUTER_HOSTS, STANDALONE_CELL, region_index},
         run::Fleet,
         steps::{ACCOUNT_COUNT, Step},
-        world::{SimulatedWorld, elapsed_ms},
+        world::SimulatedWorld,
     },
     host::{CrashKind, RunningMachine, token},
     net::{HostId, SimTransport},
@@ -105,7 +105,7 @@ fn register(world: &SimulatedWorld, control_plane: HostId, node: CellNode) {
     let transport = SimTransport { host: control_plane, network: world.network.clone() };
     let client = Client::with_transport(Arc::new(transport), Some(&token()));
 
-    let machine = RunningMachine::new(elapsed_ms(), 0);
+    let machine = RunningMachine::new(world.now_ms, 0);
     let env = machine.env.clone();
     machine.runtime.block_on(async {
         let replica = Replica::open_simulated(replica_config, Arc::new(DirectoryMachine), env.clone(), disk, client);

@@ -26,7 +26,7 @@ use faults::DisasterFault;
 use oracle::{AcknowledgedObject, ExpectedState, SurvivingData};
 use std::collections::BTreeSet;
 
-/// Every seed from this one upwards simulates a disaster, and performs none of the usual random actions.
+/// The million seeds from this one upwards simulate a disaster, and perform none of the usual random actions.
 pub const FIRST_SEED: u64 = 1_000_000;
 /// The object sizes for an inline body, one chunk and two chunks.
 const OBJECT_SIZES: [usize; 3] = [500, 9_000, 70_000];
