@@ -48,6 +48,8 @@ def test_only_the_backups_of_accounts_that_the_owner_has_purged_expire(server):
     assert f"are kept until you run `bulkhead backup remove {rehearsed.id}`" in listing
 
     restart_days_later(new, 31)
+    assert expiry_times(new)[purged.id], "nothing expires by an unconfirmed clock"
+    new.run("clock", "confirm")
 
     wait("the expiry", lambda: not Path(server.backups, purged.id).exists())
     assert expiry_times(new) == dict.fromkeys([restored.id, lost.id, rehearsed.id])

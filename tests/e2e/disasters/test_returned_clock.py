@@ -153,7 +153,7 @@ def test_server_that_the_last_release_left_in_the_future_is_repaired(server):
 
     server.programs = new
     server.start()
-    wait("the confirmation", lambda: server.run("clock", "confirm", "--yes"))
+    wait("the confirmation", lambda: server.run("clock", "confirm"))
     wait("the report", lambda: "stored time" in server.run("health", check=False).stdout)
     server.run("rollout", "finish")
 

@@ -215,6 +215,29 @@ fn presigned_url_must_be_complete_and_expire_within_a_week() {
 }
 
 #[test]
+fn request_may_be_signed_near_either_time_of_a_clock_jump() {
+    let authorization_header = authorization("host;x-amz-date", "0");
+    let request_headers = [("authorization", &*authorization_header), ("x-amz-date", "20130524T000000Z")];
+    let url = presigned_url_with_replacement(("", ""));
+    let at = |offset_seconds| Timestamp(SIGNING_TIME_SECONDS.saturating_add_signed(offset_seconds) * 1_000);
+
+    for (target, headers, clock_offset, trusted_offset, is_accepted) in [
+        ("/b/k", &request_headers[..], 90_000, 0, true),
+        ("/b/k", &request_headers, 0, 90_000, true),
+        ("/b/k", &request_headers, 0, -90_000, true),
+        ("/b/k", &request_headers, 90_000, -3_000, true),
+        ("/b/k", &request_headers, 90_000, 901, false),
+        ("/b/k", &request_headers, 90_000, -9_000, false),
+        (&url, &[], 90_000, 60, true),
+        (&url, &[], 90_000, 61, false),
+    ] {
+        let parsed = parse_signature(&test_head("GET", target, headers)).expect("well formed").expect("signed");
+        let jump = bulkhead_model::clock::ClockJump { clock_time: at(clock_offset), trusted_time: at(trusted_offset) };
+        assert_eq!(parsed.check_time_during_jump(jump).is_ok(), is_accepted, "{target} {jump:?}");
+    }
+}
+
+#[test]
 fn request_is_valid_for_15_minutes_and_url_until_expiry() {
     let authorization_header = authorization("host;x-amz-date", "0");
     let request_headers = [("authorization", &*authorization_header), ("x-amz-date", "20130524T000000Z")];

@@ -8,6 +8,7 @@ mod bucket_options;
 mod bucket_quotas;
 mod buckets;
 mod chunk_owners;
+mod clock_jumps;
 mod dates;
 mod encryption;
 mod erasure_coding;

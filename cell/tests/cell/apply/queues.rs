@@ -6,7 +6,8 @@ use super::{
     moves::{AccountCopier, account_digests, change_presence_command, target_cell},
 };
 use bulkhead_cell_index::{
-    command::{Command, CommandResponse, Rejection},
+    command::{Command, CommandEnvelope, CommandResponse, Rejection},
+    floor_hold::{self, Verdict},
     identity::AccountConfigChange,
     keys::{self, row_types::AccountRowType},
     move_state::UNSERVED_EPOCH,
@@ -218,6 +219,25 @@ fn only_old_messages_expire_and_they_are_counted() {
     advance_time(&mut test_index, 4 * DAY_SECONDS - 1);
     clean_up_messages(&mut test_index);
     assert_eq!((stored_id_bytes(&test_index), queue_activity(&test_index, "work").expired_count), (vec![2], 600));
+}
+
+#[test]
+fn message_outlives_a_clock_jump() {
+    let mut test_index = index_with_queues();
+    test_index.run_ok(send_command(1, None));
+    advance_time(&mut test_index, 100 * DAY_SECONDS);
+
+    let receive = QueueCommand::Receive { queue: queue_ref("work"), messages_max: 10, visibility_seconds: None };
+    for command in [QueueCommand::CleanUpMessages { queue_id: QueueId(1) }, receive] {
+        let mut command = Command::Queue(account(1), command);
+        let verdict = floor_hold::check(&test_index.store, &mut command, test_index.time, START_TIME);
+        assert_eq!(verdict.expect("in-memory read"), Verdict::Postpone);
+
+        let envelope =
+            CommandEnvelope { expiry_time: Some(START_TIME), ..CommandEnvelope::new(test_index.time, command) };
+        test_index.apply(&envelope).expect("the queue exists");
+        assert_eq!(stored_id_bytes(&test_index), [1]);
+    }
 }
 
 #[test]
