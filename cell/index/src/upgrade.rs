@@ -1,4 +1,4 @@
-//! The features of the index that wait for an upgrade to finish.
+//! The features of the index that wait for an upgrade to finish. Release 0.3.0 deletes this module.
 
 use bulkhead_model::upgrade_floor::Gate;
 
