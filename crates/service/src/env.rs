@@ -60,15 +60,21 @@ impl Env {
 #[derive(Debug, Clone)]
 pub struct Clock {
     manual_time: Option<Arc<Mutex<Timestamp>>>,
-    /// The wall time that was agreed with other nodes, and the monotonic instant at which it was set.
-    agreed_time: Arc<Mutex<Option<(Timestamp, Instant)>>>,
-    /// `None` in a process that keeps no trusted time, and so follows its clock wherever it goes.
-    trusted_time: Arc<Mutex<Option<TrustedTime>>>,
+    references: Arc<ReferenceTimes>,
     /// Whether this node has peers but has not yet agreed on the time with them.
     is_unconfirmed: Arc<AtomicBool>,
     /// The instant from which [`Clock::sleep_coarse`] counts multiples of [`TIMER_GRANULARITY`]. It is set by the first
     /// sleep that is rounded.
     rounding_origin: Arc<OnceLock<Instant>>,
+}
+
+/// The times that advance by the monotonic clock, and replace or check the machine's clock.
+#[derive(Debug, Default)]
+struct ReferenceTimes {
+    /// The wall time that was agreed with other nodes, and the monotonic instant at which it was set.
+    agreed: Mutex<Option<(Timestamp, Instant)>>,
+    /// `None` in a process that keeps no trusted time, and so follows its clock wherever it goes.
+    trusted: Mutex<Option<TrustedTime>>,
 }
 
 /// The [trusted time](bulkhead_model::clock) at the monotonic instant `set_at`.
@@ -88,8 +94,7 @@ impl Clock {
     fn new(manual_time: Option<Arc<Mutex<Timestamp>>>) -> Self {
         Self {
             manual_time,
-            agreed_time: Arc::default(),
-            trusted_time: Arc::default(),
+            references: Arc::default(),
             is_unconfirmed: Arc::default(),
             rounding_origin: Arc::default(),
         }
@@ -151,7 +156,7 @@ impl Clock {
 
     /// Returns the clock and the trusted time, or `None` if this process keeps no trusted time.
     pub fn report(&self) -> Option<ClockReport> {
-        let trusted_time = *self.trusted_time.lock();
+        let trusted_time = *self.references.trusted.lock();
         trusted_time.map(|trusted_time| self.report_of(trusted_time))
     }
 
@@ -164,7 +169,7 @@ impl Clock {
 
     /// Starts to keep a trusted time, or replaces it. From now on, a clock that leaves it is a [jump](Clock::jump).
     pub fn set_trusted_time(&self, time: Timestamp, tracked_since: Timestamp) {
-        *self.trusted_time.lock() = Some(TrustedTime { time, set_at: self.now(), tracked_since });
+        *self.references.trusted.lock() = Some(TrustedTime { time, set_at: self.now(), tracked_since });
     }
 
     /// Moves the trusted time to the clock, unless the clock has jumped, so that drift does not add up to a jump.
@@ -185,7 +190,7 @@ impl Clock {
     }
 
     fn update_trusted_time(&self, update: impl FnOnce(ClockReport) -> Option<ClockReport>) {
-        let mut trusted_time = self.trusted_time.lock();
+        let mut trusted_time = self.references.trusted.lock();
         if let Some(report) = trusted_time.and_then(|trusted_time| update(self.report_of(trusted_time))) {
             let ClockReport { trusted_time: time, tracked_since, .. } = report;
             *trusted_time = Some(TrustedTime { time, set_at: self.now(), tracked_since });
@@ -195,7 +200,7 @@ impl Clock {
     /// Returns the clock, whether or not it is trusted. If this node has agreed on a time with its peers, this is that
     /// time plus the monotonic time that has passed since. Otherwise it is the machine's clock.
     pub fn unchecked_time(&self) -> Timestamp {
-        let agreed_time = *self.agreed_time.lock();
+        let agreed_time = *self.references.agreed.lock();
         match agreed_time {
             Some((time, set_at)) => time.plus(self.now().saturating_duration_since(set_at)),
             None => self.machine_time(),
@@ -205,7 +210,7 @@ impl Clock {
     /// Sets the wall time to the `time` that this node has agreed on with its peers. The machine's clock is ignored
     /// from now on.
     pub fn set_agreed_time(&self, time: Timestamp) {
-        *self.agreed_time.lock() = Some((time, self.now()));
+        *self.references.agreed.lock() = Some((time, self.now()));
         self.is_unconfirmed.store(false, Ordering::Relaxed);
     }
 
