@@ -165,7 +165,14 @@ impl BodyGate {
         let shared_gate =
             Arc::new(SharedGate { status: Mutex::new(GateStatus::Closed), reader_waker: AtomicWaker::new() });
         let gate = Self { streamed_body: Arc::clone(streamed_body), shared_gate: Arc::clone(&shared_gate) };
-        (gate, AttemptBody::Streamed(GatedBody { streamed_body: Arc::clone(streamed_body), shared_gate, body: None }))
+        (
+            gate,
+            AttemptBody::Streamed(Box::new(GatedBody {
+                streamed_body: Arc::clone(streamed_body),
+                shared_gate,
+                body: None,
+            })),
+        )
     }
 
     /// Returns the callback that the HTTP client calls when the cell has sent `100 Continue`.
@@ -191,7 +198,7 @@ impl Drop for BodyGate {
 #[derive(Debug)]
 pub enum AttemptBody {
     Buffered(Option<Bytes>),
-    Streamed(GatedBody),
+    Streamed(Box<GatedBody>),
 }
 
 /// Reads from the client once the gate is open.
