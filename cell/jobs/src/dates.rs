@@ -39,7 +39,7 @@ impl Job for DateCorrectionJob {
         }
 
         let clock = &self.env.clock;
-        let now = Some(clock.wall_time()).filter(|_| !clock.may_be_wrong() && clock.jump().is_none());
+        let now = (!clock.may_be_wrong() && clock.jump().is_none()).then(|| clock.wall_time());
         let Some(command) = self.search.next_command(self.index.local_view().reader(), now)? else {
             return Ok(REDATING_POLL_INTERVAL);
         };

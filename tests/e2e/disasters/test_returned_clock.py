@@ -95,7 +95,7 @@ class Tenant:
 
 def wait_for_backup_dated_now(fleet):
     def is_current(backup):
-        return backup["last"]["at"] < in_days(0.01).timestamp() * 1000 and backup["due_at"] < in_days(2).timestamp() * 1000
+        return backup["last"]["at"] < in_days(0.01).timestamp() * 1000 and backup["due"] < in_days(2).timestamp() * 1000
 
     wait("a new backup", lambda: all(map(is_current, fleet.json("backup", "list")["accounts"])))
 

@@ -2,7 +2,11 @@
 
 use super::{DetectedProblem, warning};
 use bulkhead_api::health::ProblemKind;
-use bulkhead_model::{clock::ClockJump, text};
+use bulkhead_model::{
+    Timestamp,
+    clock::{ClockJump, is_far_ahead},
+    text,
+};
 
 /// Returns one problem for all nodes in `jumps`. A standalone server has one clock, so its nodes are not named.
 pub fn jump_problem(jumps: &[(String, ClockJump)], is_standalone: bool) -> Option<DetectedProblem> {
@@ -26,10 +30,23 @@ pub fn jump_problem(jumps: &[(String, ClockJump)], is_standalone: bool) -> Optio
     ))
 }
 
+/// Reports a stored time that a wrong clock has left in the future, while the old format cannot set it back.
+pub fn stored_time_problem(stored_time: Timestamp, now: Timestamp) -> Option<DetectedProblem> {
+    is_far_ahead(stored_time, now).then(|| {
+        let lead = text::format_duration(std::time::Duration::from_millis(stored_time.0 - now.0));
+        warning(
+            ProblemKind::ClockJumped,
+            "stored time",
+            format!("it is {lead} ahead of the clock, and cannot be set back until the upgrade is finished"),
+            "new objects are dated in the future, and queue timeouts and rewinds do not work",
+            "run `bulkhead rollout finish`",
+        )
+    })
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
-    use bulkhead_model::Timestamp;
 
     #[test]
     fn all_jumps_are_one_problem_that_names_the_command() {

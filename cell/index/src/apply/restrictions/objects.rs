@@ -5,7 +5,7 @@
 //! There are too many objects to track each one. Each such change is therefore recorded as one *restriction* for the
 //! whole bucket. A change is *unsent* if a cell acknowledged it but had not copied it to the standby before a failover.
 
-use super::{inherit_denials, update};
+use super::inherit_denials;
 use crate::{
     access::ObjectOwnership,
     account_scan,
