@@ -1,5 +1,6 @@
 """A standalone server that returns to a snapshot, or that runs beside a copy of itself."""
 
+import json
 import shutil
 import subprocess
 import sys
@@ -33,6 +34,10 @@ def stopped_copy(server):
 def backed_up_keys(server, account):
     listing = subprocess.check_output([sys.executable, READER, server.backups, server.backup_key, account.id], text=True)
     return set(listing.split()[1::2])
+
+
+def newest_claim(server):
+    return max(Path(server.backups, "owners").glob("*.json"))
 
 
 def files(directory):
@@ -92,6 +97,15 @@ def test_copy_that_runs_beside_its_original_leaves_the_backups_alone(server):
     account.on(copy).s3.put_object(Bucket="data", Key="test", Body=b"test")
     assert "older copy" in copy.fails("backup", "start", account.id)
 
+    first_later_claim = int(newest_claim(server).stem) + 1
     back_up(server, account, "later", b"later")
     assert OLDER_COPY not in problems(server)
     assert backed_up_keys(server, account) == {"data/real", "data/later"}
+
+    # read-backup ignores what was written under a disowned claim.
+    assert server.stop() == 0
+    claim = newest_claim(server)
+    record = json.loads(claim.read_text()) | {"disowned": [[first_later_claim, int(claim.stem)]]}
+    claim.unlink()
+    claim.write_text(json.dumps(record))
+    assert backed_up_keys(server, account) == {"data/real"}

@@ -187,6 +187,19 @@ fn rewind_restores_withdrawn_access_only_on_request() {
 }
 
 #[test]
+fn older_copy_pauses_replication() {
+    let mut test_index = TestIndex::new();
+    super::replicas::create_replicated_bucket(&mut test_index);
+    let mut marker = Restrictions::default();
+    marker.impose(Restriction::OLDER_COPY_MARKER, Timestamp(5));
+
+    test_index.run_ok(Command::Restriction(account(1), RestrictionCommand::Merge(marker)));
+
+    let paused_items = restrictions::paused_config_items(&test_index.store, account(1)).expect("in-memory read");
+    assert_eq!(paused_items.iter().filter(|item| item.is_outbound_delivery()).count(), 1);
+}
+
+#[test]
 fn copy_of_deleted_account_is_blocked_on_activation() {
     let mut copy = make_copy(&mut TestIndex::new());
     let mut restrictions = Restrictions::default();
