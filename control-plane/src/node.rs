@@ -250,6 +250,10 @@ impl Node {
         })
     }
 
+    pub fn has_newest_format(&self) -> bool {
+        self.replica.format_version() == crate::directory::format::NEWEST
+    }
+
     /// Returns the metrics of the process, including the fleet's gauges.
     pub fn metrics(&self) -> Metrics {
         self.metrics.clone()

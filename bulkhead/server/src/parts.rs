@@ -87,6 +87,7 @@ impl Parts {
     /// Whether the parts that are running store their data in this build's newest formats.
     pub fn has_newest_formats(&self) -> bool {
         self.node.as_ref().is_none_or(bulkhead_cell::node::Node::has_newest_format)
+            && self.control_plane.as_ref().is_none_or(bulkhead_control_plane::node::Node::has_newest_format)
     }
 
     pub fn router(&self) -> Option<&RunningRouter> {

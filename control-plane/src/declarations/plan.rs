@@ -15,6 +15,7 @@ use crate::{
     upgrade,
 };
 use bulkhead_model::{AccountId, api::declarations::ItemUpdates};
+use bulkhead_raft_store::{StateReader, StoreError};
 use bulkhead_service::{durable, server_upgrade};
 use serde::{Deserialize, Serialize};
 use std::{
@@ -89,11 +90,13 @@ pub async fn begin_account(cx: &Context, account: AccountId) {
     }
 }
 
-/// Returns the problems in the file. The server reports an unreadable file when it applies its declarations.
-pub async fn problems(cx: &Context) -> Vec<ProblemRecord> {
-    let Some(server) = server_upgrade::unfinished() else { return Vec::new() };
-    let records = on_disk(cx, &server.dir.join(FILE_NAME), read_records).await.ok().flatten().unwrap_or_default();
-    records.into_iter().filter_map(|record| record.problem).take(REPORTED_DECLARATIONS_MAX).collect()
+/// Returns the problems in the directory and in the file. Blocks. The server reports an unreadable file when it applies
+/// its declarations.
+pub fn problems(view: &dyn StateReader) -> Result<Vec<ProblemRecord>, StoreError> {
+    let records = server_upgrade::unfinished().and_then(|server| read_records(&server.dir.join(FILE_NAME)).ok()?);
+    let mut problems = super::read::problems(view)?;
+    problems.extend(records.into_iter().flatten().filter_map(|record| record.problem).take(REPORTED_DECLARATIONS_MAX));
+    Ok(problems)
 }
 
 impl RecordFile {

@@ -21,7 +21,8 @@ const FILE_NAME: &str = "upgrade.json";
 
 /// What waits until an upgrade to this release is finished.
 const WAITING_FEATURES: &str = "erasing history, undo periods and options of single buckets, the permission \
-    admin:ReadUndoLog, the expiry of purged accounts' backups, and adding hosts";
+    admin:ReadUndoLog, the expiry of purged accounts' backups, setting back dates that a wrong clock left in the \
+    future, and adding hosts";
 
 static CURRENT: OnceLock<ServerUpgrade> = OnceLock::new();
 

@@ -38,7 +38,6 @@ use std::{
 /// Returns the current problems. Queries only the cells whose last report is missing or likely to be outdated, and
 /// waits only briefly for them.
 pub async fn check_health(cx: &Context) -> Result<HealthReport, DirectoryError> {
-    let problems_in_file = declarations::plan::problems(cx).await;
     let all_cells = cx.directory.local_cells()?;
     let mut pending_polls = Vec::new();
     for (id, record) in all_cells.iter() {
@@ -105,9 +104,7 @@ fn build_health_report(cx: &Context) -> Result<HealthReport, DirectoryError> {
     detected_problems.extend(backups_and_copies::account_copy_problems(&mut protection_indexes, &cx.directory, now)?);
     detected_problems.extend(hosts::shared_standby_problems(cx, &protection_indexes.copies.1)?);
     detected_problems.extend(written_off_cell_problems(cx, &view)?);
-    detected_problems.extend(
-        declarations::read::problems(&view)?.into_iter().chain(problems_in_file).map(rules::declaration_problem),
-    );
+    detected_problems.extend(declarations::plan::problems(&view)?.into_iter().map(rules::declaration_problem));
 
     let (backup_problems, backup_coverage) = backups_and_copies::backup_problems(cx, &mut protection_indexes, now)?;
     detected_problems.extend(backup_problems);
