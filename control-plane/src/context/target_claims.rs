@@ -1,5 +1,5 @@
-//! What this process knows about its claims of the backup target: whether it has kept running since it last saw its own,
-//! and whether the start of a standalone server still waits for the comparison.
+//! What this process knows about its claims of the backup target: whether it has kept running since it last saw its
+//! own, and whether the start of a standalone server still waits for the comparison.
 
 use crate::{
     directory::{Directory, read, record::target_claims::TargetClaims},

@@ -32,8 +32,8 @@ def stopped_copy(server):
 
 
 def backed_up_keys(server, account):
-    listing = subprocess.check_output([sys.executable, READER, server.backups, server.backup_key, account.id], text=True)
-    return set(listing.split()[1::2])
+    command = [sys.executable, READER, server.backups, server.backup_key, account.id]
+    return set(subprocess.check_output(command, text=True).split()[1::2])
 
 
 def newest_claim(server):

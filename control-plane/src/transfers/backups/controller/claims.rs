@@ -1,4 +1,4 @@
-//! Compares the fleet with its backup target at the start and every minute, and completes the recovery of an older copy.
+//! Compares the fleet with its backup target at the start and every minute, and recovers an older copy.
 
 use crate::{
     context::{Context, controller::Controller, target_claims::is_sole_voter},

@@ -1,8 +1,8 @@
 //! Compares the newest claim in the backup target with those that the directory knows, and adds claims.
 //!
-//! Copies of a fleet share its id, but each remembers only the claims of its own history. A claim is added at each start
-//! and whenever something new is written, so a copy finds an unknown claim if it has missed anything. The target is
-//! always read before the directory, which learns of a claim before the target does.
+//! Copies of a fleet share its id, but each remembers only the claims of its own history. A claim is added at each
+//! start and whenever something new is written, so a copy finds an unknown claim if it has missed anything. The target
+//! is always read before the directory, which learns of a claim before the target does.
 
 use super::target;
 use crate::{

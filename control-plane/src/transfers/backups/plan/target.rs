@@ -67,7 +67,7 @@ pub async fn claim_ownership(cx: &Context, repository: &mut BackupRepository) ->
     Box::pin(claims::claim(cx, repository, Purpose::Check)).await
 }
 
-/// Like [`claim_ownership`], but also leaves a sign by which older copies of this fleet notice that they lack something.
+/// Like [`claim_ownership`], but also adds a claim, by which older copies notice that they lack something.
 pub async fn claim_for_new_files(cx: &Context, repository: &mut BackupRepository) -> Result<(), BackupError> {
     Box::pin(claims::claim(cx, repository, Purpose::Write)).await
 }
