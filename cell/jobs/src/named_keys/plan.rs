@@ -1,7 +1,7 @@
 //! Decides which named keys (tenants' KMS keys) are rotated or destroyed, and builds the commands to do so. Reads a
 //! view, and changes nothing.
 //!
-//! All times come from the index's replicated clock, which never goes backwards and which no single node's clock can
+//! All times come from the index's replicated clock, which no single node's clock can
 //! set forward.
 
 use bulkhead_cell_index::{
