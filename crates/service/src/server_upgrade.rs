@@ -156,8 +156,7 @@ impl ServerUpgrade {
         };
         format!(
             "the upgrade to {build} is not finished, so starting the previous program undoes it. These features wait \
-             for it: {WAITING_FEATURES}. Finish it with `bulkhead --data {} rollout finish`, {schedule}",
-            self.dir.display()
+             for it: {WAITING_FEATURES}. Finish it with `bulkhead rollout finish`, {schedule}"
         )
     }
 }
