@@ -73,7 +73,7 @@ impl Fleet {
         let arguments = arguments.unwrap_or_else(|error| panic!("{command_line}: {error}"));
         let health_failure_exits_as_warning =
             command_line.starts_with("bulkhead health") && arguments.failure_exit_status() < 2;
-        let result = bulkhead_cli::run(arguments).await;
+        let result = Box::pin(bulkhead_cli::run(arguments)).await;
         self.require(!health_failure_exits_as_warning || result.is_ok(), Invariant::HealthReportsRisks, || {
             "health only warns when it gets no answer".into()
         });

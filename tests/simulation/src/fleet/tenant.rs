@@ -11,7 +11,7 @@ use crate::net::{HostId, S3_PORT, host_address};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use bulkhead_api::CreatedAccount;
 use bulkhead_control_plane::s3::Signer;
-use bulkhead_model::{AccountId, Timestamp};
+use bulkhead_model::AccountId;
 use bulkhead_service::client::{Body, Client, full_body};
 use bytes::Bytes;
 use futures::StreamExt as _;
@@ -80,8 +80,6 @@ pub struct Request {
     pub credentials: Option<(String, String)>,
     /// The time between sending the first and the second half of the body.
     pub body_delay: Duration,
-    /// How far the time in the signature is ahead of the true time.
-    pub clock_error_ms: i64,
     /// Reads the outcome from the body of a response with a successful status.
     pub parse_outcome: fn(&[u8]) -> Outcome,
 }
@@ -103,7 +101,6 @@ impl Request {
             entry_point: ROUTER_HOSTS[0].into(),
             credentials: None,
             body_delay: Duration::ZERO,
-            clock_error_ms: 0,
             parse_outcome,
         }
     }
@@ -222,18 +219,8 @@ impl Fleet {
     }
 
     async fn send_once(&self, account: usize, request: Request) -> Reply {
-        let Request {
-            service,
-            method,
-            target,
-            mut headers,
-            body,
-            entry_point,
-            credentials,
-            body_delay,
-            clock_error_ms,
-            parse_outcome,
-        } = request;
+        let Request { service, method, target, mut headers, body, entry_point, credentials, body_delay, parse_outcome } =
+            request;
         let destination = entry_point.address();
         let target = format!("/{}", target.trim_end_matches('?'));
         let (path, query) = target.split_once('?').unwrap_or((&target, ""));
@@ -246,7 +233,7 @@ impl Fleet {
         let (access_key_id, secret_access_key) =
             credentials.unwrap_or_else(|| self.tenant(account).root_key.borrow().clone());
         let signer = Signer { region: REGIONS[0].into(), access_key_id, secret_access_key };
-        let now = Timestamp(self.now_ms().saturating_add_signed(clock_error_ms));
+        let now = self.env.clock.wall_time();
         let signature_headers =
             signer.sign_for_service(service, (&method, path, query), &headers, &body, now).expect("valid headers");
         let client = self.http_client.borrow_mut().get_or_insert_with(|| Client::new(None, None)).clone();

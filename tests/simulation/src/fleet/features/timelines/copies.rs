@@ -185,6 +185,7 @@ impl Timeline<'_> {
         self.run_until_success(Invariant::OperationsFinish, "backup take-over --yes").await?;
         self.server.is_test_copy = false;
         self.target.may_be_revoked.extend(&self.server.revoked);
+        self.server.revoked.extend(&self.target.revoked);
 
         self.wait_for_end_of_problem(COPY_PROBLEM, Invariant::OperationsFinish).await?;
         self.back_up_all().await?;

@@ -223,7 +223,7 @@ impl Timeline<'_> {
             self.start_server().await;
         };
 
-        let (reply, (), ()) = tokio::join!(self.send_once(step.account, version.put_request()), backup, crash);
+        let (reply, (), ()) = tokio::join!(self.fleet.send(step.account, version.put_request()), backup, crash);
         self.record_put(version, &reply).await?;
         self.check_server().await?;
         self.check_is_original().await?;

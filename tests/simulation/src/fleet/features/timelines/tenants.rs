@@ -1,4 +1,5 @@
-//! The tenants' requests in a run with timelines, and the comparison of a server with the model.
+//! The tenants' requests in a run with timelines, and the comparison of a server with the model. Tenants sign with
+//! the true time, which a server must accept whatever its clock shows.
 
 use super::{
     Checked, Timeline,
@@ -18,28 +19,13 @@ use bulkhead_model::Timestamp;
 
 const EXPIRY_DAYS: u64 = 3;
 
-fn is_skewed(reply: &Reply) -> bool {
-    reply.text().contains("between the request time and the current time")
-}
-
 impl Timeline<'_> {
-    /// Sends a request. If the server refuses its time, sends it again with the server's clock, as an SDK does.
-    pub(super) async fn send_once(&self, account: usize, mut request: Request) -> Reply {
-        let reply = self.fleet.send(account, request.clone()).await;
-        if !is_skewed(&reply) {
-            return reply;
-        }
-
-        request.clock_error_ms = self.clock_error_ms;
-        self.fleet.send(account, request).await
-    }
-
-    /// Retries a request until the server executes it, or refuses it for a reason other than its state or the time.
+    /// Retries a request until the server executes it, or refuses it for a reason other than being unavailable.
     async fn send(&self, account: usize, request: Request) -> Checked<Reply> {
         let attempt = async || {
-            let reply = self.send_once(account, request.clone()).await;
+            let reply = self.fleet.send(account, request.clone()).await;
             let is_unavailable = reply.outcome == Outcome::Rejected && matches!(reply.status, 0 | 503);
-            if is_unavailable || is_skewed(&reply) { Err(format!("a request gets {reply}")) } else { Ok(reply) }
+            if is_unavailable { Err(format!("a request gets {reply}")) } else { Ok(reply) }
         };
         self.eventually(Invariant::OperationsFinish, attempt).await
     }
@@ -47,12 +33,8 @@ impl Timeline<'_> {
     /// Retries a request that may be repeated until it gets a definite response.
     async fn send_idempotent(&self, account: usize, request: Request) -> Checked<Reply> {
         let attempt = async || {
-            let reply = self.send_once(account, request.clone()).await;
-            if matches!(reply.status, 0 | 500..) || is_skewed(&reply) {
-                Err(format!("a request gets {reply}"))
-            } else {
-                Ok(reply)
-            }
+            let reply = self.fleet.send(account, request.clone()).await;
+            if matches!(reply.status, 0 | 500..) { Err(format!("a request gets {reply}")) } else { Ok(reply) }
         };
         self.eventually(Invariant::OperationsFinish, attempt).await
     }
@@ -219,7 +201,7 @@ impl Timeline<'_> {
         for bucket in [objects::unversioned_bucket(account), objects::versioned_bucket(account)] {
             // A router may not know a restored account yet.
             let attempt = async || {
-                let reply = self.send_once(account, Request::new("GET", format!("{bucket}?versions="))).await;
+                let reply = self.fleet.send(account, Request::new("GET", format!("{bucket}?versions="))).await;
                 if reply.is_success() { Ok(reply) } else { Err(format!("listing {bucket}: {reply}")) }
             };
             let reply = self.eventually(Invariant::OperationsFinish, attempt).await?;
@@ -264,9 +246,9 @@ impl Timeline<'_> {
 
             let invariant = if is_revoked { Invariant::RevokedStaysRevoked } else { Invariant::OriginalIgnoresCopy };
             let is_enforced = async || {
-                let reply = self.send_once(revocations::ACCOUNT, grant.access_test_request.clone()).await;
+                let reply = self.fleet.send(revocations::ACCOUNT, grant.access_test_request.clone()).await;
                 let expected_status = if is_revoked { 403 } else { 404 };
-                if reply.status == expected_status && !is_skewed(&reply) {
+                if reply.status == expected_status {
                     return Ok(());
                 }
                 Err(format!("{} should get {expected_status}, but gets {reply}", grant.name))
