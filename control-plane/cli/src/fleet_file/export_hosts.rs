@@ -2,7 +2,7 @@
 
 use super::{
     host_files::CurrentHosts,
-    overrides::{CONSOLE_S3_URL, ENDPOINT_URL, https_url},
+    overrides::{CONSOLE_S3_URL, ENDPOINT_URL, HTTP_PROXIES, https_url},
     schema::{Console, FleetFile, Reference, SignOn, Tls},
     tables::{get, get_str, remove},
 };
@@ -74,6 +74,7 @@ pub fn export(current: &CurrentHosts, local_overrides: Table) -> FleetFile {
     }
 
     let endpoint_url = take(&mut overrides, ENDPOINT_URL);
+    let trusted_proxies = take(&mut overrides, HTTP_PROXIES);
     let tls = take_tls(&mut overrides, current);
     let providers = take(&mut overrides, "router.console.providers");
     let operators = take(&mut overrides, "control-plane.sso");
@@ -82,7 +83,7 @@ pub fn export(current: &CurrentHosts, local_overrides: Table) -> FleetFile {
     let sign_on = SignOn { enabled: None, providers, operators };
     let sign_on = Some(sign_on).filter(|sign_on| sign_on.providers.is_some() || sign_on.operators.is_some());
     let hosts = Some(overrides).filter(|overrides| !overrides.is_empty());
-    FleetFile { domains, endpoint_url, tls, console, sign_on, hosts, ..FleetFile::default() }
+    FleetFile { domains, endpoint_url, trusted_proxies, tls, console, sign_on, hosts, ..FleetFile::default() }
 }
 
 /// Removes and returns a value if it has the expected form.

@@ -175,6 +175,7 @@ impl Selector<'_> {
         FleetFile {
             domains,
             endpoint_url,
+            trusted_proxies: self.select("trusted_proxies", file.trusted_proxies.as_ref(), !is_unattended),
             tls,
             console: self.select("console", file.console.as_ref(), !is_unattended),
             sign_on: self.select("sign_on", file.sign_on.as_ref(), !is_unattended),

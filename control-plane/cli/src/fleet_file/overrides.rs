@@ -25,6 +25,9 @@ const DEFAULT_ACME_DIRECTORY: &str = "https://acme-v02.api.letsencrypt.org/direc
 pub const ENDPOINT_URL: &str = "control-plane.endpoint_url";
 pub const CONSOLE_S3_URL: &str = "router.console.s3_url";
 
+/// The key that `trusted_proxies` sets.
+pub const HTTP_PROXIES: &str = "router.trusted_proxies.x_forwarded_for";
+
 /// Returns the overrides that the hosts should have, by the kind of process.
 pub fn merge(file: &FleetFile, files: &mut HostFiles<'_>) -> Result<Table, CliError> {
     let current = files.current;
@@ -73,6 +76,9 @@ impl Merger<'_, '_> {
         }
         if let Some(domains) = &file.domains {
             self.merge_domains(domains)?;
+        }
+        if let Some(proxies) = &file.trusted_proxies {
+            self.merge_trusted_proxies(proxies)?;
         }
         if let Some(tls) = &file.tls {
             self.merge_tls(tls)?;
@@ -168,6 +174,18 @@ impl Merger<'_, '_> {
         for path in ["router.domains", "cell.domains"] {
             set(&mut self.overrides, path, domains.to_vec().into());
         }
+        Ok(())
+    }
+
+    fn merge_trusted_proxies(&mut self, proxies: &[String]) -> Result<(), CliError> {
+        let is_allowed = |text: &str| IpNetwork::parse(text).is_some_and(|network| !network.is_considered_public());
+        if let Some(proxy) = proxies.iter().find(|proxy| !is_allowed(proxy)) {
+            let reason =
+                format!("{proxy:?} is not an address, or a range such as 10.0.0.0/24 of at most /8 (/32 for IPv6)");
+            return Err(self.files.source.error(&["trusted_proxies"], reason));
+        }
+
+        set(&mut self.overrides, HTTP_PROXIES, proxies.to_vec().into());
         Ok(())
     }
 

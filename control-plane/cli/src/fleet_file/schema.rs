@@ -11,6 +11,8 @@ use toml::{Table, Value};
 pub struct FleetFile {
     pub domains: Option<Vec<String>>,
     pub endpoint_url: Option<String>,
+    /// The HTTP proxies whose forwarding headers are believed.
+    pub trusted_proxies: Option<Vec<String>>,
     pub tls: Option<Tls>,
     pub console: Option<Console>,
     pub sign_on: Option<SignOn>,
@@ -31,6 +33,7 @@ impl FleetFile {
             ("sign_on", self.sign_on.is_some()),
             ("domains", self.domains.is_some()),
             ("endpoint_url", self.endpoint_url.is_some()),
+            ("trusted_proxies", self.trusted_proxies.is_some()),
         ];
         keys.into_iter().find(|(_, is_present)| *is_present).map(|(key, _)| key)
     }

@@ -103,6 +103,21 @@ fn default_endpoint_follows_tls() {
 }
 
 #[test]
+fn trusted_proxies_are_applied_and_exported_beside_tcp_proxies() {
+    let mut fixture = Fixture::new();
+    fixture.apply("hosts.router.trusted_proxies.proxy_protocol = ['10.0.1.5']").expect("valid");
+    fixture.apply("trusted_proxies = ['127.0.0.1']").expect("valid");
+    assert_eq!(get(&fixture.hosts.overrides, overrides::HTTP_PROXIES), Some(&toml::Value::from(vec!["127.0.0.1"])));
+
+    let exported = fixture.export(Table::new());
+    assert!(exported.starts_with("trusted_proxies = [\"127.0.0.1\"]\n") && exported.contains("10.0.1.5"), "{exported}");
+    assert_eq!(fixture.apply(&exported), Ok(0), "{exported}");
+
+    fixture.apply("trusted_proxies = []").expect("valid");
+    assert_eq!(get(&fixture.hosts.overrides, overrides::HTTP_PROXIES), Some(&toml::Value::Array(Vec::new())));
+}
+
+#[test]
 fn errors_give_the_line_and_no_secret() {
     let fixture = Fixture::new();
     let account = "[accounts.a]\nemail = \"a@example.org\"\n";
@@ -112,6 +127,8 @@ fn errors_give_the_line_and_no_secret() {
         (PRODUCTION.replace("s3.example", "files.example"), "line 2: tls: no certificate covers files.example.org"),
         (PRODUCTION.replace("{ file = \"s3.key\" }", "\"hunter2\""), "line 4: expected { file"),
         (PRODUCTION.replace("operator_networks", "networks"), "line 6: unknown field"),
+        ("\ntrusted_proxies = ['nginx']".to_owned(), "line 2: trusted_proxies: \"nginx\" is not an address"),
+        ("trusted_proxies = ['0.0.0.0/0']".to_owned(), "line 1: trusted_proxies: \"0.0.0.0/0\" is not an address"),
         ("[settings]\n\ncell.speed = 1".to_owned(), "line 3: settings.cell.speed: no such setting"),
         (format!("{account}users.u.policies.BulkheadRestrictions = '{{}}'"), "holds denials from a recovery"),
         (format!("{account}quota.bytes = \"lots\""), "line 3: accounts.a.quota.bytes: expected an amount"),
