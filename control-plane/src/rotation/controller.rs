@@ -146,12 +146,11 @@ impl RotationController {
         }
 
         // The restrictions keep the old tokens revoked even if an old recovery file brings them back.
-        let imposed_at = crate::directory::read::restrictions(&cx.directory.local_view(), None)?.next_time(now);
         let mut restrictions = Restrictions::default();
         for secret in [FleetSecret::AdminToken, FleetSecret::MachineToken] {
             let previous = rotation.files.get(&secret).and_then(|file| SecretFile::parse(&file.previous.0).ok());
             for token in previous.unwrap_or_default().accepted {
-                restrictions.impose(Restriction::RevokedOperatorToken(token_digest(token.as_bytes())), imposed_at);
+                restrictions.impose(Restriction::RevokedOperatorToken(token_digest(token.as_bytes())), now);
             }
         }
         if !restrictions.is_empty() {

@@ -165,7 +165,8 @@ pub fn derive_from_mutations(changes: &mut ChangeSet<'_>) -> Result<(), StoreErr
 
         let stored = restrictions_including_uncommitted(changes, account)?;
         let mut updated = stored.clone();
-        let now = changes.imposition_time(&stored);
+        // The fleet's entries revoke tokens, and a recovery compares their times with those in the audit log.
+        let now = if account.is_some() { changes.imposition_time(&stored) } else { changes.command_time() };
         restriction_changes.into_iter().for_each(|(restriction, is_imposed)| updated.set(restriction, is_imposed, now));
         if updated != stored {
             changes.put(keys::META, keys::restrictions(account), &StoredRestrictions(stored.merge(&updated)));
