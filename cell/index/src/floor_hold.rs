@@ -84,8 +84,10 @@ pub fn check(
             false
         }
         Command::Queue(account, queue_command) => {
+            // One message that has really expired does not show that those behind it have. Work that is due at any
+            // time, such as emptying a deleted queue, is not held.
             would_expire_messages(view, *account, queue_command, date)?
-                && !would_expire_messages(view, *account, queue_command, expiry_time)?
+                && !would_expire_messages(view, *account, queue_command, Timestamp(0))?
         }
         Command::Replication(ReplicationCommand::StoreVersion { bucket, .. }) => has_object_lock(view, *bucket)?,
         other => other.without_import().changed_bucket().map_or(Ok(true), |bucket| has_object_lock(view, bucket))?,

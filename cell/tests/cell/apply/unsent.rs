@@ -93,7 +93,7 @@ fn missing_keys(deposed: &TestIndex, serving: &TestIndex, start_cursor: SearchCu
     let mut next = Some(start_cursor);
     let mut keys = Vec::new();
     while let Some(cursor) = next {
-        let page = search::list_candidates(&deposed.view(), account(1), cursor, None)
+        let page = search::list_candidates(&deposed.view(), account(1), cursor, None, deposed.time)
             .expect("the account is fenced in the deposed cell");
         let missing = search::filter_missing(&serving.view(), account(1), page.candidates)
             .expect("the account is active in the serving cell");

@@ -27,8 +27,9 @@ impl TransferService {
 
         Ok(match call {
             Call::UnsentWrite(unsent_writes::UnsentWriteCall::ListCandidates { from, failed_over_at }) => {
+                let expiry_time = self.node.env.clock.expiry_time();
                 let read_future = self.run_linearizable_read(move |view| {
-                    search::list_expelled_node_candidates(view, account, from, failed_over_at)
+                    search::list_expelled_node_candidates(view, account, from, failed_over_at, expiry_time)
                 });
                 encode_response(read_future.await.map(|(page, _)| page))
             }

@@ -44,8 +44,10 @@ impl TransferService {
     pub(super) async fn handle_unsent_writes_call(&self, account: AccountId, call: UnsentWriteCall) -> Bytes {
         match call {
             UnsentWriteCall::ListCandidates { from, failed_over_at } => {
-                let read_future = self
-                    .run_linearizable_read(move |view| search::list_candidates(view, account, from, failed_over_at));
+                let expiry_time = self.node.env.clock.expiry_time();
+                let read_future = self.run_linearizable_read(move |view| {
+                    search::list_candidates(view, account, from, failed_over_at, expiry_time)
+                });
                 encode_response(read_future.await.map(|(page, _)| page))
             }
             UnsentWriteCall::FilterMissing(candidates) => {

@@ -64,9 +64,10 @@ pub fn list_candidates<R: StateReader>(
     account: AccountId,
     from: SearchCursor,
     failed_over_at: Option<Timestamp>,
+    expiry_time: Timestamp,
 ) -> Result<CandidatePage, TransferError> {
     let presence = move_state::load(view.reader(), account)?.presence;
-    list_fenced_or_copy_candidates(view, account, presence, from, failed_over_at)
+    list_fenced_or_copy_candidates(view, account, presence, from, failed_over_at, expiry_time)
 }
 
 /// Like [`list_candidates`], but for the index of a node that a recovery has expelled. An account that the node served
@@ -76,6 +77,7 @@ pub(super) fn list_expelled_node_candidates(
     account: AccountId,
     from: SearchCursor,
     failed_over_at: Option<Timestamp>,
+    expiry_time: Timestamp,
 ) -> Result<CandidatePage, TransferError> {
     let presence = match move_state::load(view.reader(), account)?.presence {
         AccountPresence::Serving { epoch } => AccountPresence::Fenced { epoch },
@@ -83,7 +85,7 @@ pub(super) fn list_expelled_node_candidates(
             other
         }
     };
-    list_fenced_or_copy_candidates(view, account, presence, from, failed_over_at)
+    list_fenced_or_copy_candidates(view, account, presence, from, failed_over_at, expiry_time)
 }
 
 fn list_fenced_or_copy_candidates<R: StateReader>(
@@ -92,9 +94,10 @@ fn list_fenced_or_copy_candidates<R: StateReader>(
     presence: AccountPresence,
     from: SearchCursor,
     failed_over_at: Option<Timestamp>,
+    expiry_time: Timestamp,
 ) -> Result<CandidatePage, TransferError> {
     let reader = view.reader();
-    let now = view.last_command_time()?;
+    let now = bulkhead_model::clock::limit_stored_time(view.last_command_time()?, expiry_time);
     let (AccountPresence::Fenced { epoch } | AccountPresence::Copy { start_epoch: epoch }) = presence else {
         return Err(Rejection::UnexpectedAccountState(presence).into());
     };
