@@ -1,7 +1,7 @@
 //! Ensures that `--data DIR` reaches only the processes that run in that directory.
 //!
-//! A copy of a directory has the original's addresses, tokens and process ids. But it does not have its locks: a control
-//! plane node locks its database for as long as it runs, and every process that can see the directory can test that.
+//! A copy of a directory has the original's addresses, tokens and process ids. But it does not have its locks: a
+//! control plane node locks its database while it runs, and every process that sees the directory can test that.
 
 use crate::CliError;
 use bulkhead_hosting::{

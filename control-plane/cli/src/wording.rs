@@ -1,7 +1,7 @@
 //! Adapts every message to the fleet that the command acts on, just before it is printed.
 //!
-//! Messages suggest commands as `bulkhead health`. Without the options that selected the fleet, such a command could act
-//! on another one, so they are added here. Messages about a single server also lose the names of its parts.
+//! Messages suggest commands as `bulkhead health`. Without the options that selected the fleet, such a command could
+//! act on another one, so they are added here. Messages about a single server also lose the names of its parts.
 
 use crate::{GlobalOptions, connection::DEFAULT_DATA_DIR, help::COMMAND_GROUPS};
 use bulkhead_api::single_server;

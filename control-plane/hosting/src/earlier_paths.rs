@@ -1,5 +1,5 @@
-//! `earlier-paths.json`, which lists the paths at which a standalone server's data directory has run before. A directory
-//! that has never moved has no such file.
+//! `earlier-paths.json`, which lists the paths at which a standalone server's data directory has run before. A
+//! directory that has never moved has no such file.
 
 use crate::{
     error::HostError,

@@ -1,5 +1,6 @@
 """A server's directory is self-contained: it can be moved and copied, and lost files are generated again."""
 
+import contextlib
 import json
 import os
 import pty
@@ -44,10 +45,11 @@ def prompt(server, *words):
     os.write(terminal, b"n\n")
     command = [f"{server.programs}/bulkhead", "--data", server.data, *words]
     subprocess.run(command, stdin=device, stderr=device, check=False, timeout=DEADLINE_SECONDS)
-    shown = b""
-    while b"cancelled" not in shown:
-        shown += os.read(terminal, 65536)
     os.close(device)
+    shown = b""
+    with contextlib.suppress(OSError):
+        while part := os.read(terminal, 65536):
+            shown += part
     os.close(terminal)
     return shown.decode()
 

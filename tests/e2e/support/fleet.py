@@ -264,7 +264,8 @@ class Fleet:
         streams = {"stdin": subprocess.DEVNULL, "capture_output": True, "text": True}
         done = subprocess.run(command, check=False, env=env, cwd=self.dir, timeout=2 * DEADLINE_SECONDS, **streams)
         done.verbatim_output = done.stdout + done.stderr
-        done.stdout, done.stderr = (text.replace(f"bulkhead --data {self.data} ", "bulkhead ") for text in (done.stdout, done.stderr))
+        suggestion = f"bulkhead --data {self.data} "
+        done.stdout, done.stderr = (text.replace(suggestion, "bulkhead ") for text in (done.stdout, done.stderr))
         done.output = done.stdout + done.stderr
         entry = f"$ bulkhead {' '.join(map(str, words))} [{done.returncode}]\n{done.output.rstrip()[-1500:]}"
         if "--json" not in words and entry not in self.transcript[-1:]:

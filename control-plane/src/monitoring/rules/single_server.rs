@@ -1,5 +1,5 @@
-//! The health report of a standalone server that no host has joined. It speaks of "the server" instead of its parts, and
-//! has only remedies that need no other machine.
+//! The health report of a standalone server that no host has joined. It speaks of "the server" instead of its parts,
+//! and has only remedies that need no other machine.
 
 use bulkhead_api::{
     health::{HealthReport, Problem, ProblemKind},
