@@ -145,6 +145,11 @@ impl TargetClaimState {
         self.runs.lock().claimed_in == Some(run)
     }
 
+    /// Whether this process is a standalone server, or began as one.
+    pub fn is_on_server(&self) -> bool {
+        self.start_wait.is_some()
+    }
+
     pub fn is_start_waiting(&self) -> bool {
         self.start_wait.as_ref().is_some_and(|wait| !wait.is_cancelled())
     }

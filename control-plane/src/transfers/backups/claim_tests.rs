@@ -20,7 +20,10 @@ use crate::{
     testing::ControlPlaneFixture,
 };
 use bulkhead_model::{ClaimId, Timestamp};
-use bulkhead_worker::backups::repository::{BackupError, BackupRepository, ClaimKind, TargetClaim, TargetClaimId};
+use bulkhead_worker::{
+    backups::repository::{BackupError, BackupRepository, ClaimKind, TargetClaim, TargetClaimId},
+    limits::backups::CLAIMS_KEPT,
+};
 use std::{fs, path::Path, time::Duration};
 
 struct TwoCopies {
@@ -69,7 +72,11 @@ impl TwoCopies {
 async fn running_original_disowns_a_copy_that_started_on_its_claim() {
     let mut copies = TwoCopies::start().await;
     let first = copies.other_claims(ClaimKind::Start, Duration::ZERO).await;
-    let last = copies.other_claims(ClaimKind::Write, Duration::ZERO).await;
+    // Backing up many accounts prunes the original's claim, and the copy may also restart.
+    for _ in 0..CLAIMS_KEPT + 2 {
+        copies.other_claims(ClaimKind::Write, Duration::ZERO).await;
+    }
+    let last = copies.other_claims(ClaimKind::Start, Duration::ZERO).await;
 
     copies.claim(Purpose::Check).await.expect("still the original");
     assert_eq!(copies.newest().await.kind, ClaimKind::Disown(first));
@@ -136,15 +143,21 @@ fn failed_attempts_never_displace_the_claim_that_is_in_the_target() {
 }
 
 #[tokio::test]
-async fn recovered_directory_takes_the_target_back() {
-    let mut copies = TwoCopies::start().await;
-    copies.other_claims(ClaimKind::Write, Duration::ZERO).await;
-    copies.restart();
-    copies.fleet.propose(Command::Recover(RecoveryStep::MarkOutOfDate)).await;
-    copies.fleet.propose(Command::Recover(RecoveryStep::FinishComparison { last_claim: ClaimId(0) })).await;
+async fn recovered_directory_takes_the_target_back_unless_it_may_be_a_copy_of_a_running_server() {
+    for is_server in [false, true] {
+        let mut copies = TwoCopies::start().await;
+        copies.other_claims(ClaimKind::Write, Duration::ZERO).await;
+        copies.fleet.cx.target_claims = TargetClaimState::open(copies.fleet.temp_dir.path(), is_server);
+        copies.fleet.propose(Command::Recover(RecoveryStep::MarkOutOfDate)).await;
+        copies.fleet.propose(Command::Recover(RecoveryStep::FinishComparison { last_claim: ClaimId(0) })).await;
 
-    copies.claim(Purpose::Start).await.expect("the original");
-    assert_eq!(copies.newest().await.kind, ClaimKind::Recovery);
+        if is_server {
+            copies.assert_yields(TargetRole::OlderCopy).await;
+        } else {
+            copies.claim(Purpose::Start).await.expect("the original");
+            assert_eq!(copies.newest().await.kind, ClaimKind::Recovery);
+        }
+    }
 }
 
 #[tokio::test]

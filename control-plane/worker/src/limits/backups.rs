@@ -79,8 +79,10 @@ pub const AUDIT_FILES_PER_FOLDER: u64 = 1_000;
 pub const CHAIN_BYTES_MAX: u64 = 1 << 60;
 pub const INDEX_CONTENT_BYTES_MAX: u64 = 1 << 48;
 
-/// The number of owner records that a target keeps. An original can disown only a copy that has added fewer claims.
+/// The number of owner records that a target keeps.
 pub const CLAIMS_KEPT: usize = 64;
 pub const CLAIMS_PRUNED_AT_ONCE: usize = 2;
+/// The number of starts that an owner record lists. An original cannot disown a copy that has started more often.
+pub const LISTED_STARTS_MAX: usize = 16;
 /// The number of disowned copies that an owner record lists. The oldest is dropped first.
 pub const DISOWNED_BRANCHES_MAX: usize = 1_024;

@@ -162,8 +162,11 @@ pub async fn claim(cx: &Context, repository: &mut BackupRepository, purpose: Pur
 async fn compare(cx: &Context, repository: &BackupRepository) -> Result<Comparison, BackupError> {
     let run = cx.target_claims.current_run(&cx.env.clock);
     let (number, newest) = repository.newest_claim().await?;
-    let claims = load(cx).await?;
+    let mut claims = load(cx).await?;
     require_writer(claims.role)?;
+    // On a standalone server, the cell is no independent witness: copying a running server's files also leaves the
+    // directory behind the cell.
+    claims.is_recovered &= !(cx.target_claims.is_on_server() && is_sole_voter(&cx.directory));
 
     let now = cx.env.clock.wall_time();
     let fleet = read::fleet(&cx.directory.local_view())?;
@@ -299,13 +302,12 @@ async fn first_claim_of_copy(
         return Err(BackupError::Unavailable(reason.into()));
     }
 
-    let unknown = repository.claims_after_known(comparison.number, |id| comparison.claims.is_known(id)).await?;
-    let unknown = unknown.unwrap_or_default();
+    let start = repository.find_unknown_start(comparison.number, |id| comparison.claims.is_known(id)).await?;
     // A machine that was resumed from a snapshot may still have the snapshot's time.
     let latest_time = cx.env.clock.wall_time().plus(PAUSE_TOLERANCE);
-    let is_copy = unknown.iter().all(|claim| !claim.kind.displaces_writers() && claim.id.at <= latest_time)
+    let is_copy = start.iter().chain(&comparison.id).all(|id| id.at <= latest_time)
         && cx.target_claims.has_kept_running_since_own_claim(&cx.env.clock);
-    Ok(unknown.first().filter(|first| is_copy && first.kind == ClaimKind::Start).map(|first| first.id.number))
+    Ok(start.filter(|_| is_copy).map(|start| start.number))
 }
 
 /// Returns the error that tells the caller so.

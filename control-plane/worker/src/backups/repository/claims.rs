@@ -8,7 +8,7 @@ use super::{
     BackupError, BackupRepository,
     owner::{OwnerRecord, owner_file},
 };
-use crate::limits::backups::{CLAIMS_KEPT, CLAIMS_PRUNED_AT_ONCE, DISOWNED_BRANCHES_MAX};
+use crate::limits::backups::{CLAIMS_KEPT, CLAIMS_PRUNED_AT_ONCE, DISOWNED_BRANCHES_MAX, LISTED_STARTS_MAX};
 use bulkhead_model::Timestamp;
 use serde::{Deserialize, Serialize};
 
@@ -82,25 +82,15 @@ impl BackupRepository {
         self.own_record().await.map(|(number, record)| (number, record.claim))
     }
 
-    /// Returns the claims after the newest one that `is_known` accepts, up to number `newest`, oldest first. Returns
-    /// `None` unless they form an unbroken sequence of this fleet's claims.
-    pub async fn claims_after_known(
+    /// Returns the start claim with which an unknown history branched off from a known claim, according to the owner
+    /// record `newest`. Returns `None` if there is none, or if a later claim has displaced the writers.
+    pub async fn find_unknown_start(
         &self,
         newest: u32,
         is_known: impl Fn(TargetClaimId) -> bool,
-    ) -> Result<Option<Vec<TargetClaim>>, BackupError> {
-        let mut claims = Vec::new();
-        for number in (0..=newest).rev().take(CLAIMS_KEPT) {
-            let record = self.read_owner(number).await?.filter(|record| Some(record.fleet) == self.writing_fleet);
-            let Some(claim) = record.and_then(|record| record.claim) else { break };
-            if is_known(claim.id) {
-                claims.reverse();
-                return Ok(Some(claims));
-            }
-            claims.push(claim);
-        }
-
-        Ok(None)
+    ) -> Result<Option<TargetClaimId>, BackupError> {
+        let starts = self.read_owner(newest).await?.map(|record| record.starts).unwrap_or_default();
+        Ok(starts.into_iter().find(|&(parent, start)| is_known(parent) && !is_known(start)).map(|(_, start)| start))
     }
 
     /// Adds a claim, under which this repository then writes. Returns `false` if another claim was added first.
@@ -114,9 +104,10 @@ impl BackupRepository {
             return Ok(false);
         }
 
-        record.claim = Some(claim);
+        let parent = record.claim.replace(claim);
         if claim.kind.displaces_writers() {
             record.taken_at = number;
+            record.starts.clear();
         }
         match claim.kind {
             ClaimKind::TakeOver => record.since = claim.id.at,
@@ -125,7 +116,11 @@ impl BackupRepository {
                 ranges.push((first, previous_number));
                 ranges.drain(..ranges.len().saturating_sub(DISOWNED_BRANCHES_MAX));
             }
-            ClaimKind::Start | ClaimKind::Write | ClaimKind::Recovery => {}
+            ClaimKind::Start => {
+                record.starts.extend(parent.map(|parent| (parent.id, claim.id)));
+                record.starts.drain(..record.starts.len().saturating_sub(LISTED_STARTS_MAX));
+            }
+            ClaimKind::Write | ClaimKind::Recovery => {}
         }
 
         // The listing decides, because a failed request may have succeeded, and a pruned number can be created again.

@@ -9,7 +9,7 @@
 use super::{
     BackupError, BackupRepository,
     chain::damaged_error,
-    claims::{DisownedClaims, TargetClaim},
+    claims::{DisownedClaims, TargetClaim, TargetClaimId},
 };
 use bulkhead_model::{FleetId, Timestamp};
 use bytes::Bytes;
@@ -31,6 +31,9 @@ pub(super) struct OwnerRecord {
     pub taken_at: u32,
     #[serde(default, skip_serializing_if = "DisownedClaims::is_empty")]
     pub disowned: DisownedClaims,
+    /// The latest start claims since `taken_at`, each after the id of the claim before it.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub starts: Vec<(TargetClaimId, TargetClaimId)>,
 }
 
 impl OwnerRecord {
@@ -170,7 +173,7 @@ impl BackupRepository {
         self.check_conditional_writes().await?;
         let since = self.env.clock.wall_time();
         let disowned = self.load_disowned_claims().await?;
-        let owner = OwnerRecord { fleet, since, claim: None, taken_at: number, disowned };
+        let owner = OwnerRecord { fleet, since, claim: None, taken_at: number, disowned, starts: Vec::new() };
         match self.store.create(&owner_file(number), owner.encode(), None).await {
             Err(error) if self.last_owner_number().await? < Some(number) => Err(error),
             // Another task of this fleet, or another fleet, may have created the file first, so check which fleet is
