@@ -14,6 +14,8 @@ pub const CONTROL_PLANE_RECOVERY_WAIT_SECONDS: u64 = 300;
 pub const API_RESPONSE_BYTES_MAX: usize = 64 << 20;
 /// How long the CLI waits by default for an operation to finish.
 pub const OPERATION_WAIT_SECONDS: u64 = 3_600;
+/// How long a restore waits for the deletion of the unused root account that it replaces.
+pub const ROOT_REMOVAL_WAIT: Duration = Duration::from_secs(300);
 /// How many accounts `--restore` starts at once, and how long it waits for them.
 pub const RESTORE_BATCH_ACCOUNTS: usize = 1_000;
 pub const RESTORE_WAIT_SECONDS: u64 = 90 * 24 * 3_600;

@@ -156,7 +156,8 @@ pub struct ResourceSelection {
     pub buckets: Vec<String>,
     /// Each user must exist.
     pub users: Vec<String>,
-    /// Whether to fill in [`BucketSettings::is_empty`], which needs a listing of each bucket.
+    /// Whether to fill in [`AccountResources::queued_messages`] and [`BucketSettings::is_empty`], which needs a listing
+    /// of each bucket.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub check_empty: bool,
 }
@@ -168,6 +169,9 @@ pub struct AccountResources {
     pub buckets: BTreeMap<String, BucketSettings>,
     /// The inline policies of each selected user, by name.
     pub user_policies: BTreeMap<String, BTreeMap<String, String>>,
+    /// Present only on request, and only if the account uses queues.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub queued_messages: Option<u64>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -212,6 +216,10 @@ pub enum ResourceChange {
     CreateBucket {
         bucket: String,
         object_lock: bool,
+    },
+    /// Fails unless the bucket is empty.
+    DeleteBucket {
+        bucket: String,
     },
     SetVersioning {
         bucket: String,

@@ -3,15 +3,19 @@
 //! The fleet file says where the target is, and the recovery file supplies the key and whatever the fleet file omits.
 
 use super::{
-    backup_target, backups,
+    accounts, backup_target, backups,
     host_files::{CurrentHosts, HostFiles},
     host_wait,
     plan::Report,
+    planner::EXISTS,
+    run::ACCOUNT_PREFIX,
     schema::{Backups, Reference},
     source::Source,
 };
 use crate::{
     CliError, Connection, GlobalOptions,
+    backup_selection::list_stored_backups,
+    declarations::Declaration,
     endpoints::{self, host_config::SetHostConfig},
     recovery_file::{self, SavedTarget},
     server_code::{BackupError, BackupRepository, SavedSettings},
@@ -112,6 +116,21 @@ impl RestoreTarget {
         }
         Ok(())
     }
+}
+
+/// Records the file's accounts that have backups as already created. One that was purged, or could not be restored, is
+/// then reported as missing, and does not come back empty with its declared keys and grants.
+pub async fn record_earlier_accounts(api: &Connection, fleet_file: &Path) -> Result<(), CliError> {
+    let (source, file) = Source::read(fleet_file)?;
+    let mut stored = list_stored_backups(api).await?;
+    stored.retain(|backups| backups.cell.is_none() && (backups.purged || !backups.points.is_empty()));
+
+    let items = accounts::parse(&source, &file)?
+        .iter()
+        .filter(|account| stored.iter().any(|backups| backups.display_name.as_deref() == Some(account.name())))
+        .map(|account| (format!("{ACCOUNT_PREFIX}{}", account.table.email.to_lowercase()), Some(EXISTS.to_owned())))
+        .collect();
+    Declaration::unattended_fleet_file().save(api, None, &items).await
 }
 
 /// Fails if a new fleet would generate a key for a target that already has backups.

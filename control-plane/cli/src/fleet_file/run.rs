@@ -20,7 +20,7 @@ use bulkhead_model::api::{
 };
 
 /// Followed by an email address, in lower case.
-const ACCOUNT_PREFIX: &str = "accounts/";
+pub(super) const ACCOUNT_PREFIX: &str = "accounts/";
 /// The item that identifies the file that is applied unattended.
 const PATH_ITEM: &str = "path";
 const NOT_WRITABLE: &str = "accounts, settings and backups cannot be declared until the upgrade or the recovery of the \

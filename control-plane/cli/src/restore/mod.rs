@@ -173,6 +173,9 @@ impl RestoreOptions {
         }
 
         summary += &Box::pin(accounts::restore_all(api, self.skip_damaged)).await?;
+        if let Some(file) = fleet_file {
+            Box::pin(restore_target::record_earlier_accounts(api, file)).await?;
+        }
         if self.rehearse {
             return Ok(summary + REHEARSAL_NOTE);
         }

@@ -1,21 +1,21 @@
 //! Recognises a server that was started but never used, and removes its root account to make way for a restored one.
 
 use crate::{
-    CliError, Connection, WaitOption,
+    CliError, Connection,
     backup_selection::list_stored_backups,
     endpoints::{
-        accounts::{self, ResourceSelection, SELECTED_RESOURCES_MAX},
+        accounts::{self, ResourceChange, ResourceSelection, SELECTED_RESOURCES_MAX},
         backups,
     },
-    limits::OPERATION_WAIT_SECONDS,
-    operation,
+    limits::{PROGRESS_POLL_INTERVAL, ROOT_REMOVAL_WAIT},
     server_code::ROOT_ACCOUNT_NAME,
 };
 use bulkhead_api::{Account, StoredBackups};
 use bulkhead_hosting::protocol::standalone_cell;
-use bulkhead_model::api::control_plane::AccountState;
+use bulkhead_model::{AccountId, api::control_plane::AccountState};
+use tokio::time::{sleep, timeout};
 
-/// Returns whether the fleet has neither objects nor backups of its own.
+/// Returns whether the fleet has no objects, queued messages or backups of its own.
 pub async fn is_fleet_unused(api: &Connection) -> Result<bool, CliError> {
     if api.call(backups::OVERVIEW).await?.accounts.iter().any(|backup| backup.last_backup.is_some()) {
         return Ok(false);
@@ -29,7 +29,7 @@ pub async fn is_fleet_unused(api: &Connection) -> Result<bool, CliError> {
     Ok(true)
 }
 
-/// Purges the root account of a standalone server if it is unused, and if the target has another one to restore.
+/// Deletes the root account of a standalone server if it is unused, and if the target has another one to restore.
 pub async fn remove_replaced_root(api: &Connection) -> Result<(), CliError> {
     let Some(root) = api.list_accounts().await?.into_iter().find(is_servers_root) else { return Ok(()) };
     let is_replacement = |backups: &StoredBackups| {
@@ -43,9 +43,37 @@ pub async fn remove_replaced_root(api: &Connection) -> Result<(), CliError> {
         return Ok(());
     }
 
-    if root.state == AccountState::Purging || is_unused(api, &root).await? {
-        let purge = api.call(accounts::PURGE.with_ids(&root.account_id).with_query("now", Some(true))).await?;
-        operation::watch(api, purge, WaitOption { wait: OPERATION_WAIT_SECONDS }, "").await?;
+    let is_being_removed = matches!(root.state, AccountState::Deleting | AccountState::Purging);
+    if !is_being_removed && !is_unused(api, &root).await? {
+        return Ok(());
+    }
+
+    let removal = timeout(ROOT_REMOVAL_WAIT, delete_if_empty(api, &root)).await;
+    removal.unwrap_or_else(|_| {
+        Err(CliError::Failed("the unused account root has not been deleted yet; run the command again".into()))
+    })
+}
+
+/// Does not purge, because clients may still write. Each of these deletions fails if it would remove data.
+async fn delete_if_empty(api: &Connection, account: &Account) -> Result<(), CliError> {
+    let id = &account.account_id;
+    if account.state == AccountState::Active {
+        let all = api.call_with_body(accounts::READ_RESOURCES.with_ids(id), &ResourceSelection::default()).await?;
+        for bucket in all.bucket_names {
+            api.call_with_body(accounts::CHANGE_RESOURCE.with_ids(id), &ResourceChange::DeleteBucket { bucket })
+                .await?;
+        }
+
+        wait_while(api, *id, |account| account.bucket_count > 0).await?;
+        api.call(accounts::DELETE.with_ids(id)).await?;
+    }
+    wait_while(api, *id, |_| true).await
+}
+
+/// Also returns once the account is gone.
+async fn wait_while(api: &Connection, id: AccountId, condition: fn(&Account) -> bool) -> Result<(), CliError> {
+    while api.list_accounts().await?.iter().any(|account| account.account_id == id && condition(account)) {
+        sleep(PROGRESS_POLL_INTERVAL).await;
     }
     Ok(())
 }
@@ -77,7 +105,12 @@ async fn is_unused(api: &Connection, account: &Account) -> Result<bool, CliError
         }
     }
 
-    let all = api.call_with_body(accounts::READ_RESOURCES.with_ids(id), &ResourceSelection::default()).await?;
+    let selection = ResourceSelection { check_empty: true, ..ResourceSelection::default() };
+    let all = api.call_with_body(accounts::READ_RESOURCES.with_ids(id), &selection).await?;
+    if all.queued_messages.is_some_and(|count| count > 0) {
+        return Ok(false);
+    }
+
     for names in all.bucket_names.chunks(SELECTED_RESOURCES_MAX) {
         let selection = ResourceSelection { buckets: names.to_vec(), check_empty: true, users: Vec::new() };
         let resources = api.call_with_body(accounts::READ_RESOURCES.with_ids(id), &selection).await?;

@@ -34,7 +34,11 @@ pub async fn read(
     }
 
     let mut session = RootSession::open(&cx, &account).await?;
-    read_selected(&mut session, selection).await.map(Json)
+    let queued_messages = match selection.check_empty {
+        true => cx.cell_admin.queued_message_count(&session.cell, session.account).await?,
+        false => None,
+    };
+    Ok(Json(AccountResources { queued_messages, ..read_selected(&mut session, selection).await? }))
 }
 
 pub async fn change(
@@ -46,7 +50,8 @@ pub async fn change(
     let mut session = RootSession::open(&cx, &account).await?;
     let target = format!("{target} of account {}", session.account);
 
-    session.send(&request, &["BucketAlreadyOwnedByYou"]).await?;
+    let already_done_code = if action == "DeleteBucket" { "NoSuchBucket" } else { "BucketAlreadyOwnedByYou" };
+    session.send(&request, &[already_done_code]).await?;
     record_audit_entry(&cx, action, target).await;
     Ok(StatusCode::NO_CONTENT)
 }
@@ -69,6 +74,9 @@ fn build_request(change: ResourceChange) -> (&'static str, String, Request) {
             let request =
                 if object_lock { request.header("x-amz-bucket-object-lock-enabled", "true") } else { request };
             return ("CreateBucket", format!("bucket {bucket}"), request);
+        }
+        ResourceChange::DeleteBucket { bucket } => {
+            return ("DeleteBucket", format!("bucket {bucket}"), Request::new(Method::DELETE, &bucket, ""));
         }
         ResourceChange::SetVersioning { bucket, enabled } => {
             let status = if enabled { "Enabled" } else { "Suspended" };

@@ -34,7 +34,7 @@ const KEY_DELETION_ATTEMPTS: usize = 3;
 pub struct RootSession {
     cx: Context,
     pub account: AccountId,
-    cell: CellId,
+    pub cell: CellId,
     /// Dropping it deletes the key.
     _key_guard: oneshot::Sender<()>,
     signer: Signer,
