@@ -72,7 +72,7 @@ pub async fn run(
 
     let environment = Environment::from_process()?;
     for name in &environment.ignored_names {
-        tracing::warn!("{name} has no effect on Bulkhead; see docs/operators/standalone.md");
+        tracing::warn!("{name} has no effect on Bulkhead; see docs/reference/server.md");
     }
 
     data_dir::check(&options.dir)?;

@@ -1,7 +1,7 @@
 """Runs the commands of the guides, with one test for each page.
 
 The `sh` and `python` blocks of a page run in order, in one shell with its own network. A fleet is running and its
-`dev.env` is loaded, unless the page starts a fleet itself. Comments in the page, which readers do not see, control
+`dev.env` is loaded, unless the page starts a fleet or a server itself. Comments in the page, which readers do not see, control
 the test:
 
     <!-- test: COMMANDS -->    prepares or checks something; `await COMMAND` polls until COMMAND succeeds
@@ -13,6 +13,7 @@ the test:
 import os
 import re
 import shlex
+import subprocess
 import textwrap
 from pathlib import Path
 
@@ -25,6 +26,9 @@ PAGES = sorted([DOCS / "getting-started.md", *DOCS.glob("tenants/*.md"), *DOCS.g
 COMMAND = re.compile(r"^(?:sudo (?:-u \w+ )?)?(?:bulkhead )?([a-z][a-z-]*(?: [a-z][a-z-]*)?)(?= |$)", re.MULTILINE)
 PIECE = re.compile(r"<!-- (test|file|status|tested by):(.*?)-->|^ *```(\w*)\n(.*?)^ *```$", re.DOTALL | re.MULTILINE)
 CLIENT = re.compile(r"^(dig|minio|rclone|restic|terraform) ", re.MULTILINE)
+# The variables that `machine.sh` needs, and the scripts in `.ci` that print their values.
+UNPACKED = {"NGINX_ROOT": "nginx", "PROMETHEUS_PROGRAMS": "prometheus"}
+STANDALONE_WORDS_MAX = 1500
 PRELUDE = r"""
 set -uo pipefail
 exec 2>&1
@@ -97,6 +101,19 @@ def shell_steps(page):
         directives = {}
 
 
+def unpack(package):
+    process = subprocess.run([REPOSITORY / ".ci" / package], capture_output=True, text=True, check=False)
+    if process.returncode:
+        pytest.skip(f"{package} is not installed")
+    return process.stdout.strip()
+
+
+def test_standalone_guide_is_short_and_needs_no_knowledge_of_fleets():
+    text = (DOCS / "operators/standalone.md").read_text()
+    assert len(text.split()) <= STANDALONE_WORDS_MAX
+    assert not re.findall(r"(?<![a-z])(?:cell|router|control[\s_-]*plane)", text, re.IGNORECASE)
+
+
 @pytest.mark.unstarted
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: str(page.relative_to(DOCS).with_suffix("")))
 def test_guide(page, fleet, scratch):
@@ -105,7 +122,8 @@ def test_guide(page, fleet, scratch):
         return
     for program in CLIENT.findall("\n".join(steps)):
         require(program)
-    if not any("bulkhead dev up" in step for step in steps):
+    has_machine = any("guides/machine.sh" in step for step in steps)
+    if not has_machine and not any("bulkhead dev up" in step for step in steps):
         # A tenant's account is in one cell.
         steps.insert(0, START_FLEET.format(options="--one-cell" if page.parent.name == "tenants" else ""))
     if any("aws " in step for step in steps):
@@ -123,4 +141,6 @@ def test_guide(page, fleet, scratch):
         "TEST_BLUEPRINTS": fleet.write_blueprint("dev", {}),
         "USER_HOME": Path.home(),
     }
+    if has_machine:
+        env |= {variable: unpack(package) for variable, package in UNPACKED.items()}
     run_tool(*isolated("bash", script), home=home, cwd=home, env=env, timeout=900)

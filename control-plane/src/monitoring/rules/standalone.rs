@@ -6,7 +6,7 @@ use bulkhead_api::health::ProblemKind;
 use bulkhead_model::{CellId, api::cell::DiskStatus, text};
 use std::time::Duration;
 
-pub const GROW_ADVICE: &str = "delete objects, or grow the server into a fleet (docs/operators/standalone.md)";
+pub const GROW_ADVICE: &str = "delete objects, or grow the server into a fleet (docs/operators/growing.md)";
 const RESTORE_ADVICE: &str = "restore the backups on a new server (docs/operators/backups.md)";
 
 /// Returns the notice that is shown for as long as the cell is in service.
