@@ -2,7 +2,7 @@
 //! a router and a control plane. The code that writes a message is shared with fleets, and need not know its reader.
 
 /// Phrases that are too specific to be part of a tenant's name or key. Earlier entries take precedence.
-const SPECIFIC_PHRASES: [(&str, &str); 24] = [
+const SPECIFIC_PHRASES: [(&str, &str); 25] = [
     (
         "give every control plane machine the same target and key, and every worker the same target, at the same paths",
         "check that the target is mounted or reachable, and that the server can read its key and credentials",
@@ -16,6 +16,7 @@ const SPECIFIC_PHRASES: [(&str, &str); 24] = [
     ("no other cell or backup has", "no backup has"),
     ("searching other cells and backups", "searching the backups"),
     ("the account's other cells and the backup target are", "the backup target is"),
+    ("An account cannot span cells", "The disk may fill up first"),
     ("damaged on all nodes", "damaged"),
     ("all requests to the cell fail", "all requests fail"),
     ("have them emptied, or move their accounts", "have them emptied"),
