@@ -1,7 +1,8 @@
 //! Tracks whether the backup key would survive the loss of the fleet's machines.
 //!
 //! The digest of the saved key is a file in the hosts' configuration. So it stays with the key when a server grows or
-//! the directory is recovered, and it can be stored during an upgrade.
+//! the directory is recovered, and it can be stored during an upgrade. It counts only for the target of that time,
+//! because an earlier recovery file would lead a restore to outdated backups.
 
 use crate::{
     context::Context,
@@ -27,10 +28,20 @@ pub fn unsaved_digest(cx: &Context, view: &dyn StateReader) -> Result<Option<Str
     let stored = hosts.host_config(view)?;
     let key_file = cx.env.isolation.dir.resolve(&target.key_file);
     let host_dir = HostDir { dir: hosts.config.dir.clone() };
-    find_unsaved(stored.as_ref().map_or(&HostConfig::default(), |stored| &stored.config), &host_dir, &key_file)
+    let config = stored.map(|stored| stored.config).unwrap_or_default();
+    find_unsaved(&config, &host_dir, &key_file, &target.location)
 }
 
-fn find_unsaved(config: &HostConfig, host_dir: &HostDir, key_file: &Path) -> Result<Option<String>, ProvisionError> {
+fn digest_file_text(digest: &str, location: &str) -> String {
+    format!("{digest} {location}")
+}
+
+fn find_unsaved(
+    config: &HostConfig,
+    host_dir: &HostDir,
+    key_file: &Path,
+    location: &str,
+) -> Result<Option<String>, ProvisionError> {
     let stored_key = config.files.iter().find(|(name, _)| key_file.ends_with(Path::new(DIR_NAME).join(name)));
     let digest = match stored_key {
         Some((_, file)) => key_list_digest(&file.content.0),
@@ -40,7 +51,8 @@ fn find_unsaved(config: &HostConfig, host_dir: &HostDir, key_file: &Path) -> Res
         None => return Ok(None),
     };
 
-    let is_saved = config.files.get(DIGEST_FILE_NAME).is_some_and(|file| file.content.0 == digest);
+    let is_saved =
+        config.files.get(DIGEST_FILE_NAME).is_some_and(|file| file.content.0 == digest_file_text(&digest, location));
     Ok((!is_saved).then_some(digest))
 }
 
@@ -54,11 +66,13 @@ pub async fn confirm(cx: &Context, digest: String) -> Result<(), HttpError> {
     if unsaved_digest(cx, &view)?.as_ref() != Some(&digest) {
         return Ok(());
     }
+    let Some(target) = read::backups::backup_config(&view)?.target else { return Ok(()) };
     let stored = hosts.host_config(&view)?;
     drop(view);
 
     let mut config = stored.as_ref().map(|stored| stored.config.clone()).unwrap_or_default();
-    let file = HostFile { content: Secret(digest), recipients: Recipients::ControlPlane };
+    let content = Secret(digest_file_text(&digest, &target.location));
+    let file = HostFile { content, recipients: Recipients::ControlPlane };
     config.files.insert(DIGEST_FILE_NAME.into(), file);
 
     let encrypted_config = hosts.encrypt_host_config(&config, &cx.env.rng)?;
@@ -86,14 +100,17 @@ mod tests {
             ("own.key", "cc", false),
             ("/media/safe/backup.key", "", false),
         ] {
-            let files = [("backup.key", "bb\naa".to_owned()), (DIGEST_FILE_NAME, key_list_digest(saved_key))];
+            let saved = digest_file_text(&key_list_digest(saved_key), "/target");
+            let files = [("backup.key", "bb\naa".to_owned()), (DIGEST_FILE_NAME, saved)];
             let files = files.map(|(name, text)| {
                 (name.to_owned(), HostFile { content: Secret(text), recipients: Recipients::ControlPlane })
             });
             let config = HostConfig { files: files.into(), ..HostConfig::default() };
 
-            let digest = find_unsaved(&config, &host_dir, &host_dir.dir.join(key_file)).expect("readable");
-            assert_eq!(digest.is_some(), is_unsaved, "{key_file} after saving {saved_key:?}");
+            let find =
+                |target| find_unsaved(&config, &host_dir, &host_dir.dir.join(key_file), target).expect("readable");
+            assert_eq!(find("/target").is_some(), is_unsaved, "{key_file} after saving {saved_key:?}");
+            assert_eq!(find("/next-target").is_some(), !key_file.starts_with("/media"), "{key_file}");
         }
     }
 }

@@ -28,7 +28,7 @@ pub fn unsaved_backup_key() -> DetectedProblem {
     warning(
         ProblemKind::SecretsNeedAttention,
         "recovery file",
-        "none has been saved with the current backup key, so no account counts as backed up",
+        "none has been saved with the current backup key and target, so no account counts as backed up",
         "none, but the backups would be unreadable after the loss of the data directory",
         "run `bulkhead recovery-file save FILE`, and keep FILE on another machine",
     )
