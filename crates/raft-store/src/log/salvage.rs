@@ -99,11 +99,13 @@ impl Salvage {
                 Err(error) => error,
             };
 
-            // An unsynced tail is no damage. If records follow it, its entries must not have been applied.
+            // An unsynced tail is no damage. If records follow it, its entries must not have been committed.
             let suffix = find_intact_suffix(bytes, offset);
-            let is_after_applied = self.end_position.is_some_and(|end| end >= self.applied_position);
             let is_unsynced = match suffix {
-                Some(_) => is_after_applied && is_torn(bytes, offset),
+                Some(start) => {
+                    let committed = self.applied_position.max(committed_position(&bytes[start..]));
+                    self.end_position.is_some_and(|end| end >= committed) && is_torn(bytes, offset)
+                }
                 None => error.kind() == io::ErrorKind::UnexpectedEof || is_torn(bytes, offset),
             };
             if is_newest && is_unsynced {
@@ -258,6 +260,18 @@ fn decode(bytes: &[u8]) -> io::Result<(RaftLogRecord<LogTypes>, usize)> {
     let mut rest = bytes;
     let record = RaftLogRecord::<LogTypes>::decode(&mut rest)?;
     Ok((record, bytes.len() - rest.len()))
+}
+
+/// Returns the number of entries that intact records show to be committed. A sole node has synced all of those.
+fn committed_position(mut records: &[u8]) -> u64 {
+    let mut position = 0;
+    while let Ok((record, length)) = decode(records) {
+        if let WALRecord::Action(RaftLogAction::Commit(id)) = record {
+            position = position_after(Some(&id.0));
+        }
+        records = &records[length..];
+    }
+    position
 }
 
 /// Returns the offset after `damage_offset` from which all records up to the end of the file are intact. Shorter runs

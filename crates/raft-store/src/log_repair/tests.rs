@@ -146,6 +146,25 @@ async fn damaged_length_of_an_unapplied_entry_is_not_taken_for_the_end_of_the_lo
 }
 
 #[tokio::test]
+async fn zeroed_sector_before_a_commit_is_no_torn_tail_of_a_sole_node() {
+    const SECTOR_BYTES: usize = 512;
+    for (node_count, committed_index, starts) in [(1, 50, false), (1, LAST_INDEX - 1, true), (3, 50, true)] {
+        let (_dir, replica) = replica(node_count, ONE_FILE).await;
+        let mut log = open_log(&replica.dir, ONE_FILE).await;
+        log.blocking_append((LAST_INDEX + 1..=50).map(entry)).await.expect("appended");
+        log.save_committed(Some(log_id(committed_index))).await.expect("saved");
+        log.blocking_append([entry(51)]).await.expect("appended");
+        drop(log);
+
+        let (path, offset) = locate(&replica, LAST_INDEX + 1);
+        let mut bytes = fs::read(&path).expect("readable");
+        bytes[offset.next_multiple_of(SECTOR_BYTES)..][..SECTOR_BYTES].fill(0);
+        fs::write(path, bytes).expect("writable");
+        assert_eq!(replica.check_newest_file().is_ok(), starts, "{node_count} {committed_index}");
+    }
+}
+
+#[tokio::test]
 async fn offline_repair_keeps_the_intact_entries_and_the_damaged_files() {
     let (_dir, replica) = replica(1, ONE_FILE).await;
     let env = Env::for_tests(1);
