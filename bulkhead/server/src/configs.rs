@@ -16,7 +16,10 @@ use bulkhead_hosting::{
     takeover,
 };
 use bulkhead_model::NodeId;
-use bulkhead_service::{build, config, isolation::Isolation};
+use bulkhead_service::{
+    build, config,
+    isolation::{Isolation, Peers},
+};
 use std::{
     net::{SocketAddr, TcpListener},
     path::{Path, PathBuf},
@@ -32,6 +35,8 @@ pub struct Layout {
     pub identity: HostIdentity,
     pub node: NodeRef,
     pub internal: InternalAddresses,
+    /// The server's internal addresses according to its files. In a copy, they are those of the original.
+    pub recorded_addresses: Vec<SocketAddr>,
     pub public: PublicAddresses,
     /// False if the server has lost its control plane data after the hosts took over.
     pub has_control_plane: bool,
@@ -85,14 +90,10 @@ impl Layout {
         if self.has_control_plane { Ok(vec![self.internal.api]) } else { self.host_api_addresses() }
     }
 
-    /// Records a move of the directory, and returns the restrictions that keep a copy away from its original. A server
-    /// on the loopback interface has no peer but itself.
+    /// Records a move of the directory, and returns the restrictions that keep a copy away from its original.
     pub fn isolation(&self) -> anyhow::Result<Isolation> {
-        let InternalAddresses { api, control_plane_peer, enrolment, node_s3, node_admin, node_peer, router_admin } =
-            self.internal;
-        let own_addresses = vec![api, control_plane_peer, enrolment, node_s3, node_admin, node_peer, router_admin];
-        let dir = earlier_paths::update(&self.host_dir)?;
-        Ok(Isolation { dir, only_peers: api.ip().is_loopback().then_some(own_addresses) })
+        let peers = Peers::of_server(self.internal.all(), &self.recorded_addresses);
+        Ok(Isolation { dir: earlier_paths::update(&self.host_dir)?, peers })
     }
 
     pub fn generate_configs(&self) -> anyhow::Result<Configs> {

@@ -154,6 +154,10 @@ impl<'a> Declarations<'a> {
         if let Some(root) = &root {
             self.convert_earlier_state(root).await?;
         }
+        if server_upgrade::unfinished().is_some() {
+            // A `server.json` that was generated again lacks these fields, without which release 0.1.0 does not start.
+            self.state.earlier_variables.get_or_insert_default();
+        }
 
         let mut differences = Vec::new();
         let mut errors = self.environment.errors.clone();

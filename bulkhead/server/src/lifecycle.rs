@@ -19,7 +19,7 @@ use bulkhead_hosting::{
     files::write_atomically,
     host_dir::{self, HostDir},
     protocol::{CONTROL_PLANE_PROCESS, HostMode, NodeAction},
-    server_state::ServerState,
+    server_state::{InternalAddresses, ServerState},
     takeover,
 };
 use bulkhead_router::console::ConsoleFactory;
@@ -177,7 +177,12 @@ impl Server {
         }
 
         let identity = data_dir::update_identity(&host_dir, internal.api.ip(), is_new, &env.clock)?;
-        let layout = Layout { host_dir, identity, node, internal, public, has_control_plane };
+        let recorded_nodes = desired_state.nodes.iter().filter(|desired| desired.node.name() == node.name());
+        let recorded_addresses = recorded_nodes
+            .flat_map(|desired| [desired.node.node.s3, desired.node.node.admin])
+            .chain(saved_addresses.into_iter().flat_map(InternalAddresses::all))
+            .collect();
+        let layout = Layout { host_dir, identity, node, internal, recorded_addresses, public, has_control_plane };
         Ok((Self { options, environment, layout, console_factory, env, has_node, is_in_fleet }, state))
     }
 

@@ -32,7 +32,7 @@ pub struct ServerState {
 }
 
 /// What has been applied of the server's variables, as release 0.1.0 records it.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EarlierVariables {
     /// The ids of the root keys that the server may have created.
     pub root_key_ids: BTreeSet<AccessKeyId>,
@@ -52,6 +52,13 @@ pub struct InternalAddresses {
     pub node_admin: SocketAddr,
     pub node_peer: SocketAddr,
     pub router_admin: SocketAddr,
+}
+
+impl InternalAddresses {
+    pub fn all(self) -> Vec<SocketAddr> {
+        let Self { api, control_plane_peer, enrolment, node_s3, node_admin, node_peer, router_admin } = self;
+        vec![api, control_plane_peer, enrolment, node_s3, node_admin, node_peer, router_admin]
+    }
 }
 
 /// What anyone may do in a bucket without credentials. The names are those of `mc anonymous set`.

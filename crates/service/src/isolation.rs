@@ -12,8 +12,37 @@ use std::{
 #[derive(Debug, Default)]
 pub struct Isolation {
     pub dir: MovedDir,
-    /// If set, the process opens connections with mutual TLS only to these addresses.
-    pub only_peers: Option<Vec<SocketAddr>>,
+    pub peers: Peers,
+}
+
+/// The addresses to which a process may open connections with mutual TLS.
+#[derive(Debug, Clone, Default)]
+pub enum Peers {
+    #[default]
+    Any,
+    Only(Vec<SocketAddr>),
+    AllExcept(Vec<SocketAddr>),
+}
+
+impl Peers {
+    /// Returns the peers of a standalone server. On the loopback interface it has none but itself. Otherwise hosts may
+    /// join it, so only its former addresses are excluded.
+    pub fn of_server(own_addresses: Vec<SocketAddr>, recorded_addresses: &[SocketAddr]) -> Self {
+        if own_addresses.iter().all(|address| address.ip().is_loopback()) {
+            return Self::Only(own_addresses);
+        }
+        Self::AllExcept(recorded_addresses.iter().filter(|address| !own_addresses.contains(address)).copied().collect())
+    }
+
+    /// `authority` is the host and port of a URL.
+    pub(crate) fn include(&self, authority: &str) -> bool {
+        let is_among = |addresses: &[SocketAddr]| authority.parse().is_ok_and(|address| addresses.contains(&address));
+        match self {
+            Self::Any => true,
+            Self::Only(addresses) => is_among(addresses),
+            Self::AllExcept(addresses) => !is_among(addresses),
+        }
+    }
 }
 
 /// A data directory, and the paths at which it has been before.
@@ -70,6 +99,18 @@ impl MovedDir {
 mod tests {
     use super::*;
     use std::fs;
+
+    #[test]
+    fn copy_never_connects_to_the_addresses_of_its_original() {
+        let address = |text: &str| text.parse::<SocketAddr>().expect("an address");
+        for original in ["127.0.0.1:1", "192.0.2.1:1"] {
+            for (own, admits_hosts) in [("127.0.0.1:2", false), ("192.0.2.2:1", true)] {
+                let peers = Peers::of_server(vec![address(own)], &[address(original), address(own)]);
+                assert!(peers.include(own) && !peers.include(original), "{original} {own}");
+                assert_eq!(peers.include("192.0.2.3:1"), admits_hosts);
+            }
+        }
+    }
 
     #[test]
     fn copy_uses_its_own_files_and_leaves_other_paths_alone() {

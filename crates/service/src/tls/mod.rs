@@ -171,9 +171,7 @@ impl TransportSecurity {
         let Some(config) = config else { return Ok(Self::Plain) };
         let mutual = MutualTls::open_as(role, config, listen_addresses, &env.clock)?;
         mutual.watch();
-        if let Some(peers) = &env.isolation.only_peers {
-            mutual.restrict_to(peers);
-        }
+        mutual.restrict_to(&env.isolation.peers);
 
         env.tasks
             .spawn("certificate", renewal::watch_for_renewal(env.clone(), config.certificate.clone(), mutual.clone()));

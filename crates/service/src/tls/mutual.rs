@@ -11,6 +11,7 @@ use super::{
 use crate::{
     access::{Identity, Role},
     env::Clock,
+    isolation::Peers,
     reload::{self, Reload},
 };
 use arc_swap::ArcSwap;
@@ -47,7 +48,7 @@ struct Shared {
     /// The files as they were last read, whether or not they were usable.
     last_read_files: Mutex<PemFiles>,
     revoked_keys: RevokedKeys,
-    only_peers: OnceLock<Vec<SocketAddr>>,
+    peers: OnceLock<Peers>,
 }
 
 /// Everything that is built from one version of the files. Each generation has its own session caches, because a
@@ -141,7 +142,7 @@ impl MutualTls {
             current_number: AtomicU64::new(0),
             last_read_files: Mutex::new(files),
             revoked_keys: RevokedKeys::open(config.revoked_keys_file())?,
-            only_peers: OnceLock::new(),
+            peers: OnceLock::new(),
         });
 
         Ok(Self(shared))
@@ -153,13 +154,13 @@ impl MutualTls {
     }
 
     /// Lets clients connect only to these addresses. Only the first call has an effect.
-    pub(super) fn restrict_to(&self, peers: &[SocketAddr]) {
-        self.0.only_peers.get_or_init(|| peers.to_vec());
+    pub(super) fn restrict_to(&self, peers: &Peers) {
+        self.0.peers.get_or_init(|| peers.clone());
     }
 
     /// `authority` is the host and port of a URL.
     pub(crate) fn may_connect_to(&self, authority: &str) -> bool {
-        self.0.only_peers.get().is_none_or(|peers| authority.parse().is_ok_and(|address| peers.contains(&address)))
+        self.0.peers.get().is_none_or(|peers| peers.include(authority))
     }
 
     pub fn revoked_keys(&self) -> &RevokedKeys {
