@@ -45,8 +45,19 @@ fn adapt_problem(problem: &mut Problem) {
         _ => reword(impact),
     };
 
+    // A single server recovers by itself, so this command only shows the progress.
     let remedy = &problem.recommended_action;
+    let is_recovery = remedy.starts_with("bulkhead cell recover ");
     problem.recommended_action = match problem.kind {
+        ProblemKind::CellFailed if is_recovery => {
+            problem.description = "its log was repaired, or a part of its directory is older than the rest".into();
+            problem.tenant_impact = problem.tenant_impact.replace("their changes", "changes");
+            "repeat the writes and revocations that were made since then; this warning ends by itself".into()
+        }
+        ProblemKind::RequestsFailing if is_recovery => {
+            problem.description = "out of service until the server has checked them".into();
+            format!("wait a minute; if this persists, `{remedy}` shows the reason")
+        }
         ProblemKind::CertificateExpires if remedy.contains("bulkhead tls authority") => {
             "bulkhead secret rotate --all".into()
         }
@@ -64,15 +75,18 @@ fn adapt_problem(problem: &mut Problem) {
 mod tests {
     use super::*;
     use crate::monitoring::rules::{
-        directory_recovery_problem, directory_snapshot_problem, health_unknown_problem, hosts::down_host_problem,
-        secrets::stalled_rotation,
+        cells::check_disk_rollback, directory_recovery_problem, directory_snapshot_problem, health_unknown_problem,
+        hosts::down_host_problem, secrets::stalled_rotation,
     };
-    use bulkhead_model::{NodeId, Timestamp};
+    use bulkhead_model::{NodeId, Timestamp, api::cell::IndexRecovery};
     use std::time::Duration;
 
     #[test]
     fn problems_mention_no_part_of_a_fleet() {
+        let at = Timestamp(0);
+        let recovery = IndexRecovery { at, last_change_at: at, expelled: Vec::new(), is_finished: true };
         let detected = [
+            check_disk_rollback(&"standalone".parse().expect("a valid name"), &recovery, at).expect("a problem"),
             directory_recovery_problem(true, false, 0).expect("a problem"),
             directory_snapshot_problem(NodeId(1), Duration::from_hours(9), Duration::from_hours(1)).expect("a problem"),
             down_host_problem(&"standalone".parse().expect("a valid name"), "it appears to be down"),
