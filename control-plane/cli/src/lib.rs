@@ -377,16 +377,21 @@ async fn run_and_print(arguments: Arguments) -> ExitCode {
     let failure_status = arguments.failure_exit_status();
     let options = arguments.settings.clone();
     arguments.wording().install();
+    for word in std::env::args_os().skip(1).filter_map(|word| word.into_string().ok()) {
+        wording::keep(
+            word.strip_prefix("--").and_then(|option| option.split_once('=')).map_or(word.as_str(), |(_, value)| value),
+        );
+    }
 
     // These results are read by programs, or are evidence.
     let is_verbatim = matches!(arguments.command, Command::Export(_) | Command::Dns | Command::Audit(_));
-    let adapt = |text: &str| if is_verbatim { text.to_owned() } else { Wording::current().listing(text) };
+    let adapt = |output: Output| if is_verbatim || json { output } else { output.reworded() };
 
     // The global options are needed to connect and look up the names of the accounts in an error message. Skip that
     // lookup for `login`, whose errors may refer to a fleet other than the one that the options select.
     let options = (!matches!(arguments.command, Command::Login(_))).then_some(options);
-    let error = match run(arguments).await {
-        Ok(output) => match output.with_text(adapt).print(json, &mut std::io::stdout()) {
+    let error = match run(arguments).await.map(adapt) {
+        Ok(output) => match output.print(json, &mut std::io::stdout()) {
             Ok(()) => return ExitCode::from(output.exit_status),
             Err(error) => CliError::Failed(format!("cannot print the result: {error}")),
         },

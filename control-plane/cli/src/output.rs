@@ -51,10 +51,11 @@ impl Output {
         self
     }
 
-    /// Returns a copy with a changed text. The JSON is unchanged.
-    #[must_use]
-    pub fn with_text(&self, change: impl FnOnce(&str) -> String) -> Self {
-        Self { text: change(&self.text), json_value: self.json_value.clone(), exit_status: self.exit_status }
+    /// Adapts the text to the fleet that the command has acted on. The JSON is unchanged.
+    pub(crate) fn reworded(self) -> Self {
+        let wording = crate::wording::Wording::current();
+        self.json_value.iter().for_each(|value| wording.keep_names_in("", value));
+        Self { text: wording.listing(&self.text), ..self }
     }
 
     /// Returns the text to print: the JSON form if `json` is set, otherwise the text form.

@@ -162,6 +162,7 @@ async fn preview(api: &Connection, account: &AccountRef, target: &RewindTarget) 
 }
 
 fn format_preview(preview: &Preview, target: &RewindTarget) -> String {
+    preview.examples.iter().for_each(|change| crate::wording::keep(&change.name));
     let mut rows = Vec::new();
     for (kind, effects) in &preview.counts {
         for (effect, count) in effects {

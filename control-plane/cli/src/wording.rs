@@ -2,11 +2,17 @@
 //!
 //! Messages suggest commands as `bulkhead health`. Without the options that selected the fleet, such a command could
 //! act on another one, so they are added here. Messages about a single server also lose the names of its parts.
+//! Names and keys that happen to look like such a command or part are [kept](keep) as they are.
 
 use crate::{GlobalOptions, connection::DEFAULT_DATA_DIR, help::COMMAND_GROUPS};
 use bulkhead_api::single_server;
 use bulkhead_hosting::{host_dir::HostDir, server_state::ServerState};
-use std::{path::Path, sync::OnceLock};
+use serde_json::Value;
+use std::{
+    collections::BTreeSet,
+    path::Path,
+    sync::{Mutex, MutexGuard, OnceLock, PoisonError},
+};
 
 const PROGRAM: &str = "bulkhead ";
 /// The commands that select no fleet, or that run on another machine.
@@ -24,11 +30,13 @@ const COMMANDS_WITHOUT_OPTIONS: [&str; 10] = [
 ];
 /// The commands that take only `--data`.
 const LOCAL_COMMANDS: [&str; 2] = ["dev", "init"];
+/// The endings of the JSON fields whose values tenants choose.
+const TENANT_FIELDS: [&str; 6] = ["key", "keys", "prefix", "name", "policy", "resource"];
 
 static CURRENT: OnceLock<Wording> = OnceLock::new();
 
 /// The default changes nothing.
-#[derive(Debug, Clone, Default)]
+#[derive(Debug, Default)]
 pub struct Wording {
     /// Each option is followed by a space.
     data_option: String,
@@ -36,6 +44,13 @@ pub struct Wording {
     is_single_server: bool,
     /// The directory or address of the fleet.
     place: Option<String>,
+    /// The names that would be changed if they were part of a message.
+    kept_names: Mutex<BTreeSet<String>>,
+}
+
+/// Makes sure that a name, a key or an argument is printed as it is, wherever it appears.
+pub(crate) fn keep(name: &str) {
+    Wording::current().keep(name);
 }
 
 /// Adapts an error, a warning or a line of the log.
@@ -81,6 +96,7 @@ impl Wording {
             connection_options: endpoint.chain(files).collect(),
             is_single_server: is_single_server && options.endpoint.is_none() && !is_about_parts,
             place,
+            kept_names: Mutex::default(),
         }
     }
 
@@ -95,16 +111,54 @@ impl Wording {
     }
 
     fn message(&self, text: &str) -> String {
-        if self.is_single_server { self.add_options(&single_server::reword(text)) } else { self.add_options(text) }
+        self.adapt_between_names(text, single_server::reword)
     }
 
     /// Adapts a command's result, which may list the names and keys of tenants.
     pub(crate) fn listing(&self, text: &str) -> String {
-        if self.is_single_server {
-            self.add_options(&single_server::reword_listing(text))
-        } else {
-            self.add_options(text)
+        self.adapt_between_names(text, single_server::reword_listing)
+    }
+
+    fn keep(&self, name: &str) {
+        if self.adapt(name, single_server::reword) != name {
+            self.kept_names().extend([name.to_owned(), name.escape_debug().to_string()]);
         }
+    }
+
+    /// Keeps the values that tenants have chosen. `field` is the name of the JSON field that holds `value`.
+    pub(crate) fn keep_names_in(&self, field: &str, value: &Value) {
+        match value {
+            Value::String(name) if TENANT_FIELDS.iter().any(|ending| field.ends_with(ending)) => self.keep(name),
+            Value::Array(items) => items.iter().for_each(|item| self.keep_names_in(field, item)),
+            Value::Object(fields) => fields.iter().for_each(|(field, value)| self.keep_names_in(field, value)),
+            Value::String(_) | Value::Null | Value::Bool(_) | Value::Number(_) => {}
+        }
+    }
+
+    fn kept_names(&self) -> MutexGuard<'_, BTreeSet<String>> {
+        self.kept_names.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn adapt_between_names(&self, text: &str, reword: fn(&str) -> String) -> String {
+        let mut ranges = Vec::new();
+        for name in &*self.kept_names() {
+            ranges.extend(text.match_indices(name.as_str()).map(|(start, _)| (start, start + name.len())));
+        }
+        ranges.sort_unstable();
+
+        let mut result = String::new();
+        let mut copied = 0;
+        for (start, end) in ranges {
+            let (start, end) = (start.max(copied), end.max(copied));
+            result.push_str(&self.adapt(&text[copied..start], reword));
+            result.push_str(&text[start..end]);
+            copied = end;
+        }
+        result + &self.adapt(&text[copied..], reword)
+    }
+
+    fn adapt(&self, text: &str, reword: fn(&str) -> String) -> String {
+        if self.is_single_server { self.add_options(&reword(text)) } else { self.add_options(text) }
     }
 
     /// Starts a warning with the fleet to which it applies.
@@ -191,6 +245,18 @@ mod tests {
         ] {
             assert_eq!(wording.message(text), text);
         }
+    }
+
+    #[test]
+    fn keys_of_tenants_are_never_changed() {
+        let wording = Wording::for_server(Path::new("/d"), true, false);
+        wording.keep("in the cell.txt");
+        let objects = serde_json::json!([{ "key": "bulkhead user guide", "remedy": "bulkhead health" }]);
+        wording.keep_names_in("", &objects);
+        assert_eq!(
+            wording.message("the cell lacks in the cell.txt and bulkhead user guide; run bulkhead health"),
+            "the server lacks in the cell.txt and bulkhead user guide; run bulkhead --data /d health"
+        );
     }
 
     #[test]

@@ -341,7 +341,12 @@ impl Join {
         )?;
 
         if self.wipe {
-            self.yes.confirm("This permanently deletes the previous fleet's data on this machine.")?;
+            if self.yes.will_prompt() && HostDir::exists_at(&host_dir.dir) {
+                let amount = crate::deleted_amount::of_files(&paths_to_wipe(host_dir)?);
+                self.yes.confirm(&format!(
+                    "This permanently deletes the previous fleet's data on this machine: {amount}."
+                ))?;
+            }
             wipe(host_dir)?;
         }
 
@@ -397,27 +402,33 @@ fn wipe(host_dir: &HostDir) -> Result<(), CliError> {
 
     agent_service::stop_agent(host_dir)?;
     run_as_agent_user(host_dir, || {
-        let disks = host_dir.mounted_disks()?;
-        let nodes = host_dir.nodes()?;
-        let node_dirs: Vec<_> = nodes.iter().flat_map(|node| own_dirs_on_disks(host_dir, node, &disks)).collect();
-        for disk in &disks {
-            let entries = host_dir::sorted_dir_entries(disk)?;
-            for dir in entries.iter().filter(|dir| machine::is_node_dir(dir) && !node_dirs.contains(dir)) {
+        let paths = paths_to_wipe(host_dir)?;
+        for disk in host_dir.mounted_disks()? {
+            let entries = host_dir::sorted_dir_entries(&disk)?;
+            for dir in entries.iter().filter(|dir| machine::is_node_dir(dir) && !paths.contains(dir)) {
                 eprintln!("Keeping {}, which may have been moved here from another host.", dir.display());
             }
         }
 
-        // The host's identity file is deleted last, so that an interrupted wipe can be retried.
-        let identity_file = host_dir.file_path("host.json");
-        let preserved = [host_dir.file_path("disks"), host_dir.file_path("lost+found"), identity_file.clone()];
-        let host_dir_entries =
-            host_dir::sorted_dir_entries(&host_dir.dir)?.into_iter().filter(|entry| !preserved.contains(entry));
         let remove = |path: PathBuf| -> Result<(), HostError> {
             let result = if path.is_dir() { fs::remove_dir_all(&path) } else { fs::remove_file(&path) };
             host_dir::not_found_as_none(result).map(drop).map_err(io_error_at(&path))
         };
-        Ok(node_dirs.into_iter().chain(host_dir_entries).chain([identity_file]).try_for_each(remove)?)
+        Ok(paths.into_iter().try_for_each(remove)?)
     })
+}
+
+fn paths_to_wipe(host_dir: &HostDir) -> Result<Vec<PathBuf>, CliError> {
+    let disks = host_dir.mounted_disks()?;
+    let nodes = host_dir.nodes()?;
+    let node_dirs = nodes.iter().flat_map(|node| own_dirs_on_disks(host_dir, node, &disks));
+
+    // The host's identity file is deleted last, so that an interrupted wipe can be retried.
+    let identity_file = host_dir.file_path("host.json");
+    let preserved = [host_dir.file_path("disks"), host_dir.file_path("lost+found"), identity_file.clone()];
+    let host_dir_entries =
+        host_dir::sorted_dir_entries(&host_dir.dir)?.into_iter().filter(|entry| !preserved.contains(entry));
+    Ok(node_dirs.chain(host_dir_entries).chain([identity_file]).collect())
 }
 
 /// Returns the directories on `disks` that certainly belong to a node of this host. The name does not prove that,

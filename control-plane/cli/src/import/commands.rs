@@ -124,7 +124,9 @@ pub async fn cancel(
     let warning = if keep_objects {
         format!("This allows writes to {list}, and enables lifecycle rules. The import cannot be resumed afterwards.")
     } else {
-        format!("This deletes {list} from account {}, with all imported objects.", session.account_name)
+        let amount =
+            crate::deleted_amount::of_buckets(&session.target.api, session.target.account.account_id, names).await;
+        format!("This deletes {list} from account {}, with all imported objects: {amount}.", session.account_name)
     };
     yes.confirm(&warning, &session.account_name)?;
 

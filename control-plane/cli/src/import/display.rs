@@ -37,7 +37,8 @@ impl Display {
     pub fn add_finding(&self, finding: &Finding) {
         let kind = kind_name(finding.kind);
         if !self.json {
-            return self.print(&format!("{kind}: {}: {}\n", escape(&finding.subject), escape(&finding.message)));
+            let message = crate::wording::Wording::current().listing(&escape(&finding.message));
+            return self.print(&format!("{kind}: {}: {message}\n", escape(&finding.subject)));
         }
 
         let mut state = self.state();
@@ -56,9 +57,9 @@ impl Display {
         let print = || {
             // A closed pipe must not stop an import halfway. Other errors recur when the summary is printed.
             let _ = if self.json {
-                io::stderr().write_all(crate::wording::Wording::current().listing(text).as_bytes())
+                io::stderr().write_all(text.as_bytes())
             } else {
-                io::stdout().write_all(crate::wording::Wording::current().listing(text).as_bytes())
+                io::stdout().write_all(text.as_bytes())
             };
         };
 
