@@ -41,3 +41,4 @@ def test_server_starts_despite_damage_in_applied_entries_and_is_repaired_without
     server.start()
     wait("the account to be checked", lambda: root.s3.put_object(Bucket="damaged-entry", Key="after", Body=b"after"))
     root.assert_holds("damaged-entry", bodies | root.fill("damaged-entry", 2, prefix="new"))
+    wait("the report", lambda: "its log was repaired" in server.run("health", check=False).output)

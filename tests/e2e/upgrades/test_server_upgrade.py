@@ -57,6 +57,8 @@ def test_server_returns_to_the_last_release_until_its_upgrade_is_finished(server
     bodies |= root.fill("data", 2, prefix="undone")
     server.run("backup", "start", "root")
 
+    # A state file that was generated again must not end the way back.
+    Path(server.data, "server.json").unlink()
     restart(new)
     root.assert_holds("data", bodies)
     server.run("key", "find", ROOT_USER, "--stop")
