@@ -2,7 +2,7 @@
 //!
 //! Messages suggest commands as `bulkhead health`. Without the options that selected the fleet, such a command could
 //! act on another one, so they are added here. Messages about a single server also lose the names of its parts.
-//! Names and keys that happen to look like such a command or part are [kept](keep) as they are.
+//! Names and keys that happen to look like such a command or part are kept as they are.
 
 use crate::{GlobalOptions, connection::DEFAULT_DATA_DIR, help::COMMAND_GROUPS};
 use bulkhead_api::single_server;
