@@ -6,6 +6,7 @@ from pathlib import Path
 
 import pytest
 from botocore.exceptions import ClientError
+from support import dedup
 from support.console_client import Console, bearer
 from support.fleet import compliance, moment, read, wait
 from support.standalone import Server
@@ -117,6 +118,12 @@ def test_backups_repair_damage_and_restore_onto_a_new_server(server):
     new.root().s3.put_object(Bucket="own", Key="kept")
     assert "has its own root account" in new.fails("backup", "restore", "--all")
     new.root().s3.delete_object(Bucket="own", Key="kept")
+    sqs = new.root().client("sqs")
+    queue = sqs.create_queue(QueueName="own")["QueueUrl"]
+    sqs.send_message(QueueUrl=queue, MessageBody="kept")
+    assert "has its own root account" in new.fails("backup", "restore", "--all")
+    [message] = sqs.receive_message(QueueUrl=queue)["Messages"]
+    sqs.delete_message(QueueUrl=queue, ReceiptHandle=message["ReceiptHandle"])
     new.run("backup", "restore", "--all")
     root.on(new).assert_holds("data", bodies)
 
@@ -124,6 +131,66 @@ def test_backups_repair_damage_and_restore_onto_a_new_server(server):
     new.start()
     assert new.root().id == root.id
     root.on(new).assert_holds("data", bodies)
+
+
+def test_drill_accepts_a_chain_with_every_kind_of_row(server):
+    root = server.root()
+    s3, sqs, iam, kms = root.s3, root.client("sqs"), root.client("iam"), root.client("kms")
+    root.bucket("versions", versions=True)
+    root.bucket("shared")
+    dedup.enable(root, "shared")
+    server.backup_target()
+    shared_body = os.urandom(1 << 20)
+    kms_key = kms.create_key()["KeyMetadata"]["KeyId"]
+
+    def add_rows(name):
+        """Returns a function that removes or replaces most of them."""
+        version = s3.put_object(Bucket="versions", Key="k", Body=b"old")["VersionId"]
+        marker = s3.delete_object(Bucket="versions", Key="k")["VersionId"]
+        s3.put_object(Bucket="versions", Key="k", Tagging="a=b", ServerSideEncryption="aws:kms", SSEKMSKeyId=kms_key)
+        s3.put_object(Bucket="shared", Key=name, Body=shared_body)
+        s3.copy_object(Bucket="shared", Key=f"{name}-copy", CopySource=f"shared/{name}")
+        root.bucket(name)
+        s3.put_bucket_tagging(Bucket=name, Tagging={"TagSet": [{"Key": "a", "Value": "b"}]})
+
+        uploads = [{"Bucket": bucket, "Key": "parts"} for bucket in ("versions", "shared")]
+        for upload in uploads:
+            upload["UploadId"] = s3.create_multipart_upload(**upload)["UploadId"]
+        tags = [s3.upload_part(**upload, PartNumber=1, Body=shared_body)["ETag"] for upload in uploads]
+
+        queues = [sqs.create_queue(QueueName=f"{name}-{number}")["QueueUrl"] for number in range(2)]
+        for queue in queues * 2:
+            sqs.send_message(QueueUrl=queue, MessageBody="message")
+        iam.create_user(UserName=name)
+        key = iam.create_access_key(UserName=name)["AccessKey"]["AccessKeyId"]
+
+        def remove():
+            for version_id in (version, marker):
+                s3.delete_object(Bucket="versions", Key="k", VersionId=version_id)
+            s3.delete_object(Bucket="shared", Key=name)
+            s3.delete_bucket(Bucket=name)
+            s3.complete_multipart_upload(**uploads[0], MultipartUpload={"Parts": [{"PartNumber": 1, "ETag": tags[0]}]})
+            s3.abort_multipart_upload(**uploads[1])
+            sqs.receive_message(QueueUrl=queues[0])
+            sqs.delete_queue(QueueUrl=queues[1])
+            iam.delete_access_key(UserName=name, AccessKeyId=key)
+
+        return remove
+
+    def back_up_and_drill():
+        server.run("backup", "start", "root")
+        assert "Drill passed" in server.run("backup", "drill", "root").stdout
+
+    remove_first = add_rows("first")
+    back_up_and_drill()
+    remove_second = add_rows("second")
+    before_removal = moment()
+    remove_first()
+    back_up_and_drill()
+    remove_second()
+    server.run("account", "rewind", "root", "--at", before_removal, "--yes")
+    back_up_and_drill()
+    assert len({index.parent for index in Path(server.backups).rglob("*.index")}) == 1
 
 
 def test_drill_finds_damage_in_the_backup(server):

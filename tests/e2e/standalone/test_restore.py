@@ -6,8 +6,9 @@ import signal
 from pathlib import Path
 
 import pytest
+from support.declared_team import reported
 from support.fleet import wait
-from support.server import Server
+from support.standalone import Server
 
 FLEET_FILE = """[backups]
 target = "{target}"
@@ -108,6 +109,31 @@ def test_lost_server_is_restored_with_one_command(original):
     new.start(*restore)
     root.on(new).assert_holds("data", original.bodies | later)
     new.run("backup", "start", "--all")
+
+
+def test_restore_does_not_recreate_a_declared_account_that_was_purged(original):
+    team = original.json("account", "show", "team")["account_id"]
+    original.run("recovery-file", "save", original.recovery_file)
+    original.run("account", "delete", team, "--purge", "--now", "--yes")
+    wait("the record of the purge", lambda: any(Path(original.backups, team, "history").glob("purged.*")))
+    original.stop()
+
+    new = another(original)
+    new.start("--file", original.fleet_file, "--restore", original.recovery_file)
+    assert [account["display_name"] for account in new.json("account", "list")] == ["root"]
+    wait("the difference", lambda: "account team does not exist" in reported(new))
+
+
+def test_recovered_server_keeps_its_target_and_asks_for_the_unsaved_key(original):
+    original.stop()
+    shutil.rmtree(Path(original.data, "control-plane"))
+    original.run("control-plane", "recover", "--from-cells")
+    original.start("--file", original.fleet_file)
+
+    wait("a backup", lambda: original.run("backup", "start", "--all"))
+    wait_for_health(original, "0 of 2 accounts backed up", asks_for_file=True)
+    original.run("recovery-file", "save", original.recovery_file)
+    wait_for_health(original, "2 of 2 accounts backed up", asks_for_file=False)
 
 
 def test_rehearsal_changes_nothing_in_the_target(original):

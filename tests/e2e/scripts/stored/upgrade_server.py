@@ -5,6 +5,8 @@ Usage: upgrade_server.py PROGRAMS DIRECTORY. It must run as root, in new mount a
 
 import datetime
 import json
+import shutil
+import signal
 import subprocess
 import sys
 from pathlib import Path
@@ -15,6 +17,7 @@ from support.declared_team import reported, signer
 from support.errors import error
 from support.fleet import wait
 from support.network import private_network
+from support.signals import problems
 from support.stored import DIRECTORY, SERVER_OPTIONS, STORED
 
 WEEK_SECONDS = 7 * 24 * 3600
@@ -49,6 +52,7 @@ def upgrade(server, description):
     server.start(*SERVER_OPTIONS, variables=variables)
     assert "admin:ReadUndoLog" in wait("the notice", lambda: upgrade_notices(server))[0]
     assert "upgrade" in server.fails(*NEW_FEATURE)
+    server.run("backup", "start", "--all")
     assert "rollout finish" in server.fails("host", "invite", "--az", "a")
     assert "previous program" in server.fails("rollout", "rollback")
     assert server.stop() == 0
@@ -77,7 +81,28 @@ def upgrade(server, description):
     server.start(*SERVER_OPTIONS, variables=variables)
     assert buckets() & {"declared", "declared-later"} == {"declared-later"}
     wait("the difference", lambda: reported(server))
+
+    # So have its claims of the backup target, and the file's key counts as saved.
+    server.run("backup", "start", "--all")
+    assert not server.json("secret", "list")["is_backup_key_unsaved"]
     assert server.stop() == 0
+
+
+def return_to_snapshot(server, snapshot):
+    """Starts the directory of release 0.1.0 again, without the file that supplies the backup key."""
+    shutil.rmtree(server.data)
+    snapshot.rename(server.data)
+    server.start(variables={})
+    assert "older-copy" in problems(server)
+    server.run("backup", "take-over", "--yes")
+    assert server.stop(signal.SIGKILL)
+
+    server.start(variables={})
+    server.run("backup", "start", "--all")
+    wait("the warning", lambda: "recovery-file save" in server.run("health", check=False).stdout)
+    server.run("recovery-file", "save", DIRECTORY / "recovery.toml")
+    assert not server.json("secret", "list")["is_backup_key_unsaved"]
+    assert not is_finished(server) and server.stop() == 0
 
 
 def main():
@@ -88,7 +113,9 @@ def main():
         subprocess.run(["tar", "--extract", "--file", STORED / "769d0e0a-server.tar.xz", "--directory", DIRECTORY], check=True)
         now = datetime.datetime.fromisoformat(description["time"]) + datetime.timedelta(hours=1)
         server.env |= stored.set_clock(pytest.MonkeyPatch(), now)
+        snapshot = shutil.copytree(server.data, DIRECTORY / "snapshot", symlinks=True)
         upgrade(server, description)
+        return_to_snapshot(server, snapshot)
 
 
 if __name__ == "__main__":
