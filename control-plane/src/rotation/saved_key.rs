@@ -28,8 +28,8 @@ pub fn unsaved_digest(cx: &Context, view: &dyn StateReader) -> Result<Option<Str
     let stored = hosts.host_config(view)?;
     let key_file = cx.env.isolation.dir.resolve(&target.key_file);
     let host_dir = HostDir { dir: hosts.config.dir.clone() };
-    let config = stored.map(|stored| stored.config).unwrap_or_default();
-    find_unsaved(&config, &host_dir, &key_file, &target.location)
+    let empty = HostConfig::default();
+    find_unsaved(stored.as_ref().map_or(&empty, |stored| &stored.config), &host_dir, &key_file, &target.location)
 }
 
 fn digest_file_text(digest: &str, location: &str) -> String {
