@@ -15,6 +15,16 @@ pub(super) async fn get_report(admin: AdminState) -> Result<NodeStorage, AdminEr
     Ok(report(&admin, |all_extents| summarize_extents(all_extents, admin.properties.should_report_every_extent)))
 }
 
+fn uncorrectable_index_time(admin: &AdminState) -> Option<bulkhead_model::Timestamp> {
+    if bulkhead_cell_ops::upgrade::DATE_CORRECTION.is_open_at(admin.index.replica().format_version()) {
+        return None;
+    }
+
+    // A node with a damaged index must still report its disks.
+    let time = admin.index.local_view().last_command_time();
+    time.inspect_err(|error| tracing::warn!(%error, "cannot read the index's time")).ok()
+}
+
 pub(super) fn report(
     admin: &AdminState,
     list_extents: impl FnOnce(&[ExtentStats]) -> Vec<ExtentStatus>,
@@ -29,6 +39,7 @@ pub(super) fn report(
         now: admin.env.clock.wall_time(),
         machine_time: Some(admin.env.clock.machine_time()),
         clock: admin.env.clock.report(),
+        stored_time: uncorrectable_index_time(admin),
         chunks: disk_stats.chunk_count as u64,
         extents: list_extents(&disk_stats.extents),
         trash: trash_report(&disk_stats, &trash_removal_stats),

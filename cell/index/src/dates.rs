@@ -32,6 +32,8 @@ pub struct CellDateState {
     pub steady_since: Timestamp,
     /// No version id has a later time than this one, unless the index's time is later still.
     pub latest_version_time: Timestamp,
+    /// The time to which the index's time was last set back.
+    pub set_back_to: Timestamp,
 }
 
 /// Maps dates from the future to the present. The result is never before the true time, so nothing expires early.
@@ -96,6 +98,11 @@ impl Redating {
             needs_another_pass: false,
         }
     }
+}
+
+/// Whether the index's time has been set back since this trusted time.
+pub fn was_set_back_since(view: &dyn StateReader, time: Timestamp) -> Result<bool, StoreError> {
+    Ok(keys::meta::cell_state().get(view)?.is_some_and(|state| state.dates.set_back_to >= time))
 }
 
 /// Whether the account may still have dates in the future.

@@ -106,6 +106,7 @@ pub(crate) mod tests {
             now: Timestamp(0),
             machine_time: None,
             clock: None,
+            stored_time: None,
             disk_totals: disk,
             disks: Vec::new(),
             shard_disks: None,

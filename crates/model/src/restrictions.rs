@@ -324,6 +324,26 @@ impl Restrictions {
         merged
     }
 
+    /// Like [`Self::merge_at`], where no expiry time is known. The longest pause between entries may be a jump of the
+    /// clock, so it does not count towards their age.
+    #[must_use]
+    pub fn merge_without_clock(&self, other: &Self) -> Self {
+        let entries = || self.entries().chain(other.entries());
+        let expiring = entries().filter(|(restriction, _)| restriction.retention().is_some());
+        let oldest = expiring.map(|(_, entry)| entry.imposed_at).min();
+
+        let mut times: Vec<_> = entries().map(|(_, entry)| entry.imposed_at).collect();
+        times.retain(|time| Some(*time) >= oldest);
+        times.sort_unstable();
+        let longest_pause = times.iter().zip(times.iter().skip(1)).map(|(before, after)| after.0 - before.0).max();
+        self.merge_at(other, times.last().map(|latest| Timestamp(latest.0 - longest_pause.unwrap_or(0))))
+    }
+
+    /// Whether a merge may have dropped the revocation of a session that was issued at this time.
+    pub fn may_have_dropped_revocation(&self, issued_at: Timestamp) -> bool {
+        issued_at.plus(SESSION_REVOCATION_RETENTION) < self.last_revocation_at()
+    }
+
     /// Returns the entries that a merge would add to `base` or change in it.
     #[must_use]
     pub fn newer_than(&self, base: &Self) -> Self {
@@ -468,6 +488,21 @@ mod tests {
         ] {
             assert_eq!(left.merge(&right), right.merge(left), "{case}");
             assert_eq!(left.merge(&right).is_imposed(&Restriction::Suspension), Some(expected), "{case}");
+        }
+    }
+
+    #[test]
+    fn revocation_expires_with_time_but_not_by_one_jump() {
+        let host_key = Restriction::RevokedHostKey("digest".into());
+        let day = |number: u64| Timestamp(0).plus(Duration::from_hours(24 * number));
+        let mut stored = Restrictions::default();
+        stored.impose(host_key.clone(), day(1));
+
+        for (number, expected) in [(2, Some(true)), (3_000, Some(true)), (3_300, Some(true)), (3_500, None)] {
+            let mut added = Restrictions::default();
+            added.impose(Restriction::RevokedOperatorToken(number.to_string()), day(number));
+            stored = stored.merge_without_clock(&added);
+            assert_eq!(stored.is_imposed(&host_key), expected, "day {number}");
         }
     }
 

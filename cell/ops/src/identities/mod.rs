@@ -73,6 +73,8 @@ pub struct IdentityEdit<'v> {
     pub view: &'v IndexView,
     pub account: AccountId,
     pub now: Timestamp,
+    /// The earlier of the two times during a jump of the clock.
+    earlier_time: Option<Timestamp>,
     /// Whether the policy of a custom key restricts the caller.
     pub has_key_policy: bool,
     /// The key that the credentials which the caller obtains must not outlive.
@@ -117,6 +119,7 @@ pub async fn commit_edit<T>(
                 view: &view,
                 account: caller.account,
                 now: node.env.clock.wall_time(),
+                earlier_time: node.env.clock.jump().map(bulkhead_model::clock::ClockJump::earlier),
                 has_key_policy: caller.has_key_policy(),
                 bound_key: caller.requester.caller_policies.bound_key.as_deref(),
                 key_ids_to_claim: Vec::new(),

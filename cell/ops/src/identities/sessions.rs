@@ -9,6 +9,7 @@ use crate::OpError;
 use base64::{Engine as _, engine::general_purpose::STANDARD as BASE64};
 use bulkhead_cell_index::{
     cell_key::CellKey,
+    dates,
     identity::{AccountConfigChange, IdentityKind},
     restrictions::{self, session_revocation},
     view::IndexView,
@@ -84,9 +85,12 @@ pub struct Session {
     #[serde(skip)]
     pub(super) link_created_at: Option<Timestamp>,
     /// The stored id of the custom key with which this role session, or its chain of roles, was started.
-    /// The session is valid only as long as that key. Encoded last.
+    /// The session is valid only as long as that key. Encoded after `link_created_at`.
     #[serde(skip)]
     pub bound_key_id: Option<AccessKeyId>,
+    /// The earlier time, if the token was issued during a jump of the clock. Encoded last.
+    #[serde(skip)]
+    pub(super) issued_in_jump_at: Option<Timestamp>,
 }
 
 /// The credentials with which a role is assumed.
@@ -146,6 +150,7 @@ impl Session {
             source_access_key_id: None,
             link_created_at: None,
             bound_key_id: None,
+            issued_in_jump_at: None,
         }
     }
 
@@ -171,7 +176,8 @@ impl Session {
         let (parent_session_key_id, rest) = decode_if_present(!rest.is_empty(), rest)?;
         let (source_access_key_id, rest) = decode_if_present(!rest.is_empty(), rest)?;
         let (link_created_at, rest) = decode_if_present(!rest.is_empty(), rest)?;
-        let (bound_key_id, _) = decode_if_present(!rest.is_empty(), rest)?;
+        let (bound_key_id, rest) = decode_if_present(!rest.is_empty(), rest)?;
+        let (issued_in_jump_at, _) = decode_if_present(!rest.is_empty(), rest)?;
         Some(Self {
             policy,
             web_identity,
@@ -183,6 +189,7 @@ impl Session {
             source_access_key_id,
             link_created_at,
             bound_key_id,
+            issued_in_jump_at,
             ..session
         })
     }
@@ -202,6 +209,14 @@ impl Session {
     pub fn is_revoked(&self, view: &IndexView) -> Result<bool, OpError> {
         let load_restriction_state =
             |restriction| restrictions::load_restriction_state(view.reader(), self.account, &restriction);
+
+        // A session with a wrong date would work again on that date, whatever has been revoked in between.
+        if let Some(time) = self.issued_in_jump_at
+            && dates::was_set_back_since(view.reader(), time)?
+        {
+            return Ok(true);
+        }
+
         for (issuer, issued_at) in self.issuing_principals() {
             if session_revocation::is_revoked(view.reader(), self.account, issuer, issued_at)? {
                 return Ok(true);
@@ -274,6 +289,7 @@ impl Session {
     }
 
     fn to_token(&self, token_key: &CellKey, rng: &Rng) -> String {
+        let has_last_fields = self.bound_key_id.is_some() || self.issued_in_jump_at.is_some();
         let encode_base = |format| append_unversioned(self, vec![format]);
         let mut bytes = match (&self.policy, &self.web_identity) {
             policy_and_web_identity if self.purpose != SessionPurpose::General => {
@@ -289,7 +305,7 @@ impl Session {
                     || self.audit_subject.is_some()
                     || self.parent_session_key_id.is_some()
                     || self.source_access_key_id.is_some()
-                    || self.bound_key_id.is_some() =>
+                    || has_last_fields =>
             {
                 append_unversioned(&(policy_and_web_identity, self.issued_at), encode_base(FORMAT_WITH_WEB_IDENTITY))
             }
@@ -300,12 +316,15 @@ impl Session {
             }
         };
 
-        if self.link_created_at.is_some() || self.bound_key_id.is_some() {
+        if self.link_created_at.is_some() || has_last_fields {
             let fields =
                 (&self.audit_subject, &self.parent_session_key_id, &self.source_access_key_id, self.link_created_at);
             bytes = append_unversioned(&fields, bytes);
-            if self.bound_key_id.is_some() {
+            if has_last_fields {
                 bytes = append_unversioned(&self.bound_key_id, bytes);
+            }
+            if self.issued_in_jump_at.is_some() {
+                bytes = append_unversioned(&self.issued_in_jump_at, bytes);
             }
         } else if self.source_access_key_id.is_some() {
             bytes = append_unversioned(
@@ -394,6 +413,7 @@ impl IdentityEdit<'_> {
     /// Fails with `Invalid` if the token is too long.
     pub fn issue_credentials(&self, mut session: Session, cell_key: &CellKey) -> Result<IssuedCredentials, OpError> {
         session.expires_at = self.limit_to_caller_expiry(Some(session.expires_at)).unwrap_or(session.expires_at);
+        session.issued_in_jump_at = self.earlier_time;
         match session.holder {
             SessionHolder::Key(_) => {}
             SessionHolder::Federated { .. } => self.reject_if_key_policy("create federated users")?,
@@ -548,6 +568,12 @@ mod tests {
                 9,
                 3,
                 b"\0\0\x01\x09\0\0\0\0\x01\x03key",
+            ),
+            (
+                Session { issued_in_jump_at: Some(Timestamp(7)), ..with_issue_time.clone() },
+                9,
+                3,
+                b"\0\0\x01\x09\0\0\0\0\0\x01\x07",
             ),
             (with_issue_time, 9, 3, b"\0\0\x01\x09"),
             (tagged, 9, 4, b"\0\0\x01\x09\x01\x01k\x01v\x01\x01k\x01\x01s"),

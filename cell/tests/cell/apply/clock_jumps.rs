@@ -6,6 +6,7 @@ use bulkhead_cell_index::{
     floor_hold::{self, Verdict},
     format,
     record::BucketId,
+    restrictions::{self, RestrictionCommand},
     version::{ClientVersionId, Retention, RetentionMode},
 };
 use bulkhead_index_testing::{START_TIME, TestIndex, account, create_object_lock_bucket};
@@ -104,4 +105,25 @@ fn revocation_from_a_jumped_clock_drops_no_revoked_session() {
 
     assert_eq!(before.merge_at(&during, Some(day(0))).is_imposed(&session), Some(true));
     assert_eq!(before.merge_at(&during, Some(day(100))).is_imposed(&session), None);
+}
+
+#[test]
+fn standalone_index_keeps_revoked_sessions_through_a_jump_at_the_floor_format() {
+    let session = Restriction::RevokedSession(AccessKeyId::for_user(account(1), 2));
+    let deleted_key = Restriction::DeletedKey(AccessKeyId::for_user(account(1), 3));
+    for (is_standalone, expected) in [(true, Some(true)), (false, None)] {
+        let mut test_index = TestIndex::new();
+        let state_machine = test_index.state_machine.clone().with_standalone(is_standalone);
+        for (restriction, time) in [(&session, day(0)), (&deleted_key, day(100))] {
+            let mut added = Restrictions::default();
+            added.impose(restriction.clone(), time);
+            let command = Command::Restriction(account(1), RestrictionCommand::Merge(added));
+            let command = format::encode(&CommandEnvelope::new(time, command));
+            let output = state_machine.apply_at_version(format::V15, &test_index.store, &command);
+            test_index.store.write(output.expect("in-memory read").mutations);
+        }
+
+        let stored = restrictions::load(&test_index.store, account(1)).expect("in-memory read");
+        assert_eq!(stored.is_imposed(&session), expected, "standalone: {is_standalone}");
+    }
 }

@@ -34,7 +34,9 @@ pub async fn merge_into_directory(
     let merged = stored.merge(incoming);
     if !merged.is_empty() {
         let restrictions = incoming.newer_than(&stored);
-        let must_send_to_cell = if is_from_current_cell { merged != *incoming } else { !restrictions.is_empty() };
+        // A cell can keep entries that this merge has dropped as expired, and must not be sent the rest for that.
+        let must_send_to_cell =
+            if is_from_current_cell { !merged.newer_than(incoming).is_empty() } else { !restrictions.is_empty() };
         directory.propose(MergeRestrictions { account: Some(account), restrictions, must_send_to_cell }).await?;
     }
 

@@ -35,6 +35,10 @@ struct Payload {
     #[serde(rename = "grant")]
     role_source: RoleSource,
     issued: Timestamp,
+    /// The expiry by the earlier time, if the session was issued during a jump of the clock. Without it, the session
+    /// would work again when its wrong date comes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    earlier_expiry: Option<Timestamp>,
 }
 
 /// The API token or the group membership from which a session has its role.
@@ -120,11 +124,15 @@ impl Sessions {
         lookup_token_digest: impl FnOnce(&str) -> Result<Option<String>, HttpError>,
     ) -> Result<Caller, HttpError> {
         let session_error = |reason: &str| HttpError::unauthorized_with_reason(format!("{reason}; sign in again"));
-        let Payload { name, role, expires, role_source, issued } =
+        let Payload { name, role, expires, role_source, issued, earlier_expiry } =
             self.verify_payload(token).ok_or_else(|| session_error("the session is invalid"))?;
         // A session from a clock that was ahead would otherwise outlive its lifetime by as much.
         let now = self.clock.wall_time();
-        if expires <= now || bulkhead_model::clock::is_far_ahead(expires, now.plus(self.lifetime)) {
+        if expires <= now
+            || bulkhead_model::clock::is_far_ahead(expires, now.plus(self.lifetime))
+            || earlier_expiry.is_some_and(|expiry| expiry <= self.clock.expiry_time())
+            || revocations.may_have_dropped_revocation(issued)
+        {
             return Err(session_error("the session has expired"));
         }
 
@@ -162,7 +170,9 @@ impl Sessions {
         // The session must count as newer than every revocation, even one that is dated in the future.
         let issued = revocations.next_time(now);
         let expires = now.plus(self.lifetime);
-        let payload = serde_json::to_vec(&Payload { name: name.clone(), role, expires, role_source, issued });
+        let earlier_expiry = self.clock.jump().map(|jump| jump.earlier().plus(self.lifetime));
+        let payload =
+            serde_json::to_vec(&Payload { name: name.clone(), role, expires, role_source, issued, earlier_expiry });
         let payload = BASE64.encode(payload.expect("the payload has only string keys"));
         let mac = BASE64.encode(hmac::sign(&self.signing_key(), payload.as_bytes()));
         CreatedSession { token: format!("{TOKEN_PREFIX}{payload}.{mac}"), name, role, expires_at: expires }

@@ -61,6 +61,31 @@ async fn session_expires_and_cannot_renew_itself() {
 }
 
 #[tokio::test]
+async fn jump_of_the_clock_revives_no_session() {
+    let fixture = ControlPlaneFixture::start().await;
+    let clock = &fixture.cx.env.clock;
+    let now = clock.wall_time();
+    let future = now.plus(Duration::from_hours(2_400));
+    clock.set_trusted_time(now, now);
+    let sign_in = || create_credential(&fixture, ADMIN_TOKEN, "/v1/sessions", json!({}));
+    let revoked = sign_in().await;
+    assert_eq!(response_status(&fixture, &revoked, Method::POST, "/v1/sessions/sign-out").await, 204);
+
+    clock.set_manual_time(future);
+    let from_jump = sign_in().await;
+    assert_eq!(response_status(&fixture, &from_jump, Method::GET, "/v1/tokens").await, 200);
+    assert_eq!(response_status(&fixture, &sign_in().await, Method::POST, "/v1/sessions/sign-out").await, 204);
+
+    clock.set_manual_time(now);
+    assert_eq!(response_status(&fixture, &revoked, Method::GET, "/v1/tokens").await, 401);
+    assert_eq!(response_status(&fixture, &sign_in().await, Method::GET, "/v1/tokens").await, 200);
+
+    clock.set_manual_time(future);
+    clock.confirm();
+    assert_eq!(response_status(&fixture, &from_jump, Method::GET, "/v1/tokens").await, 401);
+}
+
+#[tokio::test]
 async fn machine_token_and_malformed_requests_get_no_session() {
     let fixture = ControlPlaneFixture::start().await;
     for (bearer, body, expected) in [

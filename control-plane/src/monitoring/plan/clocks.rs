@@ -2,7 +2,7 @@
 
 use crate::{cell_client::summary::CellReport, context::Context, directory::record::Cell};
 use bulkhead_model::{
-    CellId,
+    CellId, Timestamp,
     api::cell::COMPARE_CLOCK,
     clock::{ClockJump, ClockReport},
 };
@@ -60,4 +60,17 @@ pub fn jumps<'a>(cx: &Context, cells: impl Iterator<Item = &'a CellId>) -> Vec<(
         }));
     }
     jumps
+}
+
+/// Returns the latest time of the directory and the indexes, among those whose format does not allow setting it back.
+pub fn uncorrectable_time<'a>(
+    cx: &Context,
+    directory_time: Timestamp,
+    cells: impl Iterator<Item = &'a CellId>,
+) -> Option<Timestamp> {
+    let can_correct = crate::upgrade::TIME_CORRECTION.is_open_at(cx.directory.raft_replica().format_version());
+    let index_times = cells
+        .filter_map(|id| cx.cell_monitor.recent_report(id))
+        .filter_map(|report| report.nodes.iter().filter_map(|node| node.storage.as_ref()?.stored_time).max());
+    index_times.chain((!can_correct).then_some(directory_time)).max()
 }

@@ -71,9 +71,9 @@ fn build_health_report(cx: &Context) -> Result<HealthReport, DirectoryError> {
     let clock_jumps = clocks::jumps(cx, running_cells.iter().map(|(id, _)| id));
     let is_standalone = running_cells.iter().all(|(_, record)| record.is_standalone());
     detected_problems.extend(rules::clocks::jump_problem(&clock_jumps, is_standalone));
-    if !crate::upgrade::TIME_CORRECTION.is_open_at(cx.directory.raft_replica().format_version()) {
-        detected_problems.extend(rules::clocks::stored_time_problem(read::meta(&view)?.last_command_at, now));
-    }
+    let directory_time = read::meta(&view)?.last_command_at;
+    let stored_time = clocks::uncorrectable_time(cx, directory_time, running_cells.iter().map(|(id, _)| id));
+    detected_problems.extend(stored_time.and_then(|time| rules::clocks::stored_time_problem(time, now)));
     let conflict_count = cx.directory_verification.conflicts(&view)?.len();
 
     detected_problems.extend(rules::directory_recovery_problem(

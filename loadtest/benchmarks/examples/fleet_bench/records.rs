@@ -176,6 +176,7 @@ fn node_storage(member: &Member) -> NodeStorage {
         now: Timestamp(0),
         machine_time: None,
         clock: None,
+        stored_time: None,
         disk_totals: DiskStatus {
             condition,
             full: false,

@@ -107,6 +107,7 @@ mod tests {
             now: Timestamp(9),
             machine_time: None,
             clock: None,
+            stored_time: None,
             disk_totals: disk,
             disks: Vec::new(),
             shard_disks: None,

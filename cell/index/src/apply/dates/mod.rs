@@ -48,6 +48,7 @@ fn set_time_back(transaction: &mut Transaction<'_>, to: Timestamp) -> Result<(),
     // Later changes must come after all corrected dates.
     state.last_applied_at = Timestamp(to.0 + 1);
     state.dates.steady_since = to;
+    state.dates.set_back_to = to;
     state.dates.latest_version_time = state.dates.latest_version_time.max(from);
     state.metering_started_at = correction.date(state.metering_started_at, to);
     state.undo_logs.enabled_at = correction.date(state.undo_logs.enabled_at, to);

@@ -147,16 +147,25 @@ pub(super) fn update(
     let old_restrictions = restrictions::load(transaction.view_before_command(), account)?;
     let mut new_restrictions = old_restrictions.clone();
     change(&mut new_restrictions);
-    let expiry_time = transaction.proposer_expiry_time;
 
     // `Restriction::EvictionMarker` records up to which time entries were evicted for lack of space. Keep its value if
     // an earlier call in this command has advanced it.
     if let Some(eviction_entry) = transaction.get(&keys::restrictions::entry(account, &Restriction::EvictionMarker))? {
         let marker = vec![(eviction_entry.restriction, eviction_entry.state)].into();
-        new_restrictions = new_restrictions.merge_at(&marker, expiry_time);
+        new_restrictions = merge_for_storage(transaction, &new_restrictions, &marker);
     }
-    store(transaction, account, &old_restrictions, &old_restrictions.merge_at(&new_restrictions, expiry_time));
+    let merged_restrictions = merge_for_storage(transaction, &old_restrictions, &new_restrictions);
+    store(transaction, account, &old_restrictions, &merged_restrictions);
     Ok(())
+}
+
+/// Merges so that a jump of the clock drops no revocation. At format 15, only an index without other replicas may
+/// differ from release 0.1.0 in this.
+fn merge_for_storage(transaction: &Transaction<'_>, stored: &Restrictions, added: &Restrictions) -> Restrictions {
+    match transaction.proposer_expiry_time {
+        None if transaction.is_standalone => stored.merge_without_clock(added),
+        expiry_time => stored.merge_at(added, expiry_time),
+    }
 }
 
 /// Returns the time for the account's new restrictions. See [`Restrictions::next_time`].
@@ -213,7 +222,7 @@ fn merge(transaction: &mut Transaction<'_>, account: AccountId, incoming: &Restr
         transaction.put(keys::restrictions::unreported_changes_marker(account), &());
     }
 
-    let mut merged_restrictions = local_restrictions.merge_at(&incoming, transaction.proposer_expiry_time);
+    let mut merged_restrictions = merge_for_storage(transaction, &local_restrictions, &incoming);
     // Impose all of the following restrictions with one timestamp, because a withdrawn grant must have the same
     // timestamp as the `StillAllowedPart` entries, which record the parts of it that are still allowed.
     let imposed_at = transaction.time().max(Timestamp(merged_restrictions.last_revocation_at().0 + 1));

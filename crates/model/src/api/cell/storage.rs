@@ -21,6 +21,9 @@ pub struct NodeStorage {
     /// The node's clock and trusted time. `None` until the node keeps a trusted time.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub clock: Option<crate::clock::ClockReport>,
+    /// The time of the index, while its format does not allow setting it back.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub stored_time: Option<Timestamp>,
     /// All disks together.
     #[serde(rename = "disk")]
     pub disk_totals: DiskStatus,
