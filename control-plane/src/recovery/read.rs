@@ -5,13 +5,13 @@ use crate::directory::{
     read::{decode_account_id, first_key_after_account, parse_text_id, scan},
     record::{AccessKeyRecord, BucketRecord, disaster_recovery::WrittenOffAccount},
 };
-use bulkhead_model::{AccessKeyId, AccountId, CellId, Timestamp};
+use bulkhead_model::{AccessKeyId, AccountId, CellId, Timestamp, clock::is_far_ahead};
 use bulkhead_raft_store::{StateReader, StoreError};
 use std::{fs, path::Path, time::Duration};
 
-/// The age of the newest snapshot in `dir`, if any.
+/// The age of the newest snapshot in `dir`, if any. Those that are dated in the future do not count.
 pub fn newest_snapshot_age(dir: &Path, now: Timestamp) -> Option<Duration> {
-    let newest = snapshot_times(dir).into_iter().max()?;
+    let newest = snapshot_times(dir).into_iter().filter(|time| !is_far_ahead(*time, now)).max()?;
     Some(Duration::from_millis(now.0.saturating_sub(newest.0)))
 }
 

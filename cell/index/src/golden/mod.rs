@@ -32,6 +32,7 @@ mod bucket_histories;
 mod bucket_imports;
 mod bucket_quotas;
 mod coding;
+mod dates;
 mod directory_recovery;
 mod discard_proofs;
 mod format_10;

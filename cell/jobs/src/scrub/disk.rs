@@ -13,7 +13,7 @@ use bulkhead_cell_chunks::{ChunkId, ChunkStore, CopyHealth, DiskStore, extent::E
 use bulkhead_cell_limits::{
     SCRUB_BYTES_PER_SECOND_MAX, SCRUB_IDLE_BYTES_PER_SECOND, SCRUB_SAVE_INTERVAL, SCRUB_TIMEOUT,
 };
-use bulkhead_model::{NodeId, Timestamp};
+use bulkhead_model::{NodeId, Timestamp, clock::is_far_ahead};
 use bulkhead_service::Env;
 use parking_lot::Mutex;
 use std::{
@@ -255,11 +255,14 @@ fn time_per_chunk(time_left: Duration, remaining_chunks: u64, bytes: u32, is_bus
     target.max(duration_at_rate(bytes.into(), SCRUB_BYTES_PER_SECOND_MAX))
 }
 
-/// Pause before the next pass. A pass that was interrupted continues at once.
+/// Pause before the next pass. There is none if the last pass was interrupted, or is dated in the future.
 fn pause_until_next_pass(saved_progress: &SavedProgress, period: Duration, now: Timestamp) -> Duration {
     let Some(last_started_at) = saved_progress.verified_since.filter(|_| saved_progress.in_progress.is_none()) else {
         return Duration::ZERO;
     };
+    if is_far_ahead(last_started_at, now) {
+        return Duration::ZERO;
+    }
     (period / 2).saturating_sub(Duration::from_millis(now.0.saturating_sub(last_started_at.0)))
 }
 
@@ -276,6 +279,15 @@ mod tests {
         let idle_time = time_per_chunk(HOUR, 3_600, 1 << 20, false);
         assert_eq!(idle_time, duration_at_rate(1 << 20, SCRUB_IDLE_BYTES_PER_SECOND));
         assert!(idle_time < busy_time);
+    }
+
+    #[test]
+    fn pass_dated_in_the_future_does_not_delay_the_next() {
+        let now = Timestamp(1_000);
+        for (started_at, expected) in [(now, HOUR), (now.plus(HOUR * 24), Duration::ZERO)] {
+            let progress = SavedProgress { verified_since: Some(started_at), in_progress: None };
+            assert_eq!(pause_until_next_pass(&progress, HOUR * 2, now), expected);
+        }
     }
 
     #[test]

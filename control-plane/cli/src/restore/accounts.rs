@@ -63,7 +63,9 @@ pub async fn restore_all(api: &Connection, skip_damaged: bool) -> Result<String,
 /// Starts the restore of an account, or returns the one that an interrupted run has started.
 async fn start(api: &Connection, stored: &StoredBackups, skip_damaged: bool) -> Result<BackupRestore, CliError> {
     // Only a request with a time may fall back to the newest backup that can be read.
-    let at = stored.points.iter().map(|point| point.at).max().filter(|_| skip_damaged);
+    // The exact time of a backup could select an older one that a wrong clock has dated.
+    let latest = stored.points.iter().map(|point| point.at).max();
+    let at = latest.map(|time| time.plus(std::time::Duration::from_secs(1))).filter(|_| skip_damaged);
     let request = BackupRestoreRequest { at, kind: RestoreKind::Account { to: None }, skip_damaged, keep_locks: None };
     let error = match api.call_with_body(backups::START_RESTORE.with_ids(&stored.account_id), &request).await {
         Ok(restore) => return Ok(restore),

@@ -11,7 +11,11 @@ use crate::{
         read::hosts::revoked_keys,
         record::hosts::{HostRecord, MaintenanceState},
     },
-    hosts::{read, record::Invitation, rules::check_invitation},
+    hosts::{
+        read,
+        record::Invitation,
+        rules::{check_invitation, is_from_future},
+    },
     http::{
         access::token_digest,
         error::{ApiResult, HttpError},
@@ -51,7 +55,9 @@ impl Context {
 async fn invitation(cx: &Context, invitation: &Secret, host_token: Option<&Secret>) -> Result<Invitation, HttpError> {
     let record = read::invitation(&cx.directory.linearizable_view().await?, &token_digest(invitation.0.as_bytes()))?;
     let token_digest = host_token.map(|host_token| token_digest(host_token.0.as_bytes()));
-    check_invitation(record, token_digest.as_deref(), cx.env.clock.wall_time()).map_err(HttpError::forbidden)
+    let now = cx.env.clock.wall_time();
+    let record = record.filter(|record| !is_from_future(record.expires_at, now));
+    check_invitation(record, token_digest.as_deref(), now).map_err(HttpError::forbidden)
 }
 
 async fn join_requirements(

@@ -9,7 +9,13 @@ mod tests;
 
 use super::record::Invitation;
 use crate::provision::hosts::rules::INVITATION_USED_MESSAGE;
-use bulkhead_model::Timestamp;
+use bulkhead_model::{Timestamp, clock::is_far_ahead};
+use std::time::Duration;
+
+/// Whether an invitation with this expiry was created by a clock that was ahead, and so would last too long.
+pub fn is_from_future(expires_at: Timestamp, now: Timestamp) -> bool {
+    is_far_ahead(expires_at, now.plus(Duration::from_secs(crate::limits::hosts::INVITATION_SECONDS_MAX)))
+}
 
 /// Returns the invitation if the machine whose host token has the digest `token_digest` may use it.
 ///

@@ -188,3 +188,9 @@ fn unfinished_node_is_abandoned_and_failed_cell_is_not_waited_for() {
     });
     assert!(steps_for_failed_cell.is_empty());
 }
+
+#[test]
+fn invitation_cannot_outlast_the_longest_lifetime() {
+    let is_refused_at_hour = |hour: u64| super::is_from_future(Timestamp(hour * 3_600_000), Timestamp(0));
+    assert_eq!([1, 2].map(is_refused_at_hour), [false, true]);
+}

@@ -322,6 +322,7 @@ mod v13;
 mod v13_hosts;
 mod v14_backups;
 mod v14_reasons;
+mod v14_time;
 mod v2;
 mod v3;
 mod v4;

@@ -12,7 +12,7 @@ use crate::{
     },
 };
 use bulkhead_hosting::files::create_private_dir;
-use bulkhead_model::Timestamp;
+use bulkhead_model::{Timestamp, clock::is_far_ahead};
 use bulkhead_service::{Env, build, durable, jobs::Job};
 use std::{
     fs, io,
@@ -68,16 +68,36 @@ async fn take_snapshot(
     let expiry_time = env.clock.expiry_time();
 
     let write_task = env.tasks.run_blocking_work(move || {
-        let file = dir.join(format!("{SNAPSHOT_PREFIX}{}{SNAPSHOT_SUFFIX}", now.0));
+        let file = snapshot_file(&dir, now);
         write_atomically(&dir, &file, |writer| snapshot::write(&view, build::current_build(), now, writer))?;
+        rename_future_snapshots(&dir, now)?;
         for expired_time in snapshots_to_delete_by_both(snapshot_times(&dir), now, expiry_time, keep_days) {
-            let expired_file = dir.join(format!("{SNAPSHOT_PREFIX}{}{SNAPSHOT_SUFFIX}", expired_time.0));
+            let expired_file = snapshot_file(&dir, expired_time);
             fs::remove_file(&expired_file).map_err(|reason| SnapshotError::File { file: expired_file, reason })?;
         }
         Ok(file)
     });
 
     write_task.await.map_err(|error| file_error(error.to_string()))?
+}
+
+fn snapshot_file(dir: &Path, time: Timestamp) -> PathBuf {
+    dir.join(format!("{SNAPSHOT_PREFIX}{}{SNAPSHOT_SUFFIX}", time.0))
+}
+
+/// Moves the snapshots that a wrong clock has dated to just before `now`, so that the last name is the newest snapshot.
+fn rename_future_snapshots(dir: &Path, now: Timestamp) -> Result<(), SnapshotError> {
+    let mut times = snapshot_times(dir);
+    times.sort_unstable();
+
+    let future_times = times.iter().rev().filter(|time| is_far_ahead(**time, now));
+    let free_times = (0..now.0).rev().map(Timestamp).filter(|time| !times.contains(time));
+    for (time, new_time) in future_times.zip(free_times) {
+        let file = snapshot_file(dir, *time);
+        durable::sync_and_rename(&file, &snapshot_file(dir, new_time))
+            .map_err(|reason| SnapshotError::File { file, reason })?;
+    }
+    Ok(())
 }
 
 /// Writes a file that appears only when it is complete and on stable storage.
@@ -138,6 +158,21 @@ mod tests {
         let daily: Vec<u64> = kept.iter().copied().filter(|age| *age >= DAY_MILLIS).collect();
         assert!((26..=28).contains(&daily.len()), "{daily:?}");
         assert!(daily.windows(2).all(|pair| pair[1] - pair[0] == DAY_MILLIS), "{daily:?}");
+    }
+
+    #[test]
+    fn snapshot_from_the_future_neither_delays_nor_hides_the_next() {
+        let temp_dir = tempfile::tempdir().expect("a directory");
+        let dir = temp_dir.path();
+        let now = Timestamp(DAY_MILLIS);
+        fs::write(snapshot_file(dir, Timestamp(100 * DAY_MILLIS)), "older").expect("written");
+        assert_eq!(newest_snapshot_age(dir, now), None);
+
+        fs::write(snapshot_file(dir, now), "newer").expect("written");
+        rename_future_snapshots(dir, now).expect("renamed");
+        let mut times = snapshot_times(dir);
+        times.sort_unstable();
+        assert_eq!(times, [Timestamp(now.0 - 1), now]);
     }
 
     #[test]

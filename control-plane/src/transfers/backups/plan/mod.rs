@@ -228,12 +228,17 @@ pub async fn has_room_for_drill(cx: &Context, id: AccountId, point: &BackupPoint
 
 /// Returns the latest backup that was taken at or before `at`. Backups are ordered by chain, not by time, because after
 /// a failover a worker that the control plane cannot reach may finish a backup of the deposed cell after the new cell's
-/// first backup.
-fn latest_backup_point(points: Vec<BackupPoint>, at: Option<Timestamp>) -> Option<BackupPoint> {
-    let eligible_points = points
+/// first backup. A backup that a clock that was ahead has dated is selected by exactly that date.
+fn latest_backup_point(mut points: Vec<BackupPoint>, at: Option<Timestamp>) -> Option<BackupPoint> {
+    points.retain(|point| at.is_none_or(|at| point.at.unix_seconds() <= at.unix_seconds()));
+    points.sort_by_key(|point| (point.chain.clone(), point.last_index_number));
+    let latest = points.pop()?;
+
+    let has_requested_date = |point: &BackupPoint| at.is_some_and(|at| point.at.unix_seconds() == at.unix_seconds());
+    let misdated = points
         .into_iter()
-        .filter(|backup_point| at.is_none_or(|at| backup_point.at.unix_seconds() <= at.unix_seconds()));
-    eligible_points.max_by_key(|backup_point| (backup_point.chain.clone(), backup_point.last_index_number))
+        .rfind(|point| has_requested_date(point) && bulkhead_model::clock::is_far_ahead(point.at, latest.at));
+    Some(misdated.unwrap_or(latest))
 }
 
 /// Returns the last backup that this fleet has written to its current target.
@@ -403,5 +408,10 @@ mod tests {
         });
         assert_eq!(latest_backup_point(points.to_vec(), None).as_ref(), points.last());
         assert_eq!(latest_backup_point(points.to_vec(), Some(Timestamp(2_000))).as_ref(), points.first());
+
+        let mut points = points;
+        points[1].at = Timestamp(90_000_000);
+        assert_eq!(latest_backup_point(points.to_vec(), Some(points[1].at)).as_ref(), points.get(1));
+        assert_eq!(latest_backup_point(points.to_vec(), Some(Timestamp(91_000_000))).as_ref(), points.last());
     }
 }

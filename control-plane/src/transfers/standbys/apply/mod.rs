@@ -10,7 +10,7 @@ use crate::{
     directory::{
         change_set::{ApplyResult, ChangeSet},
         command::{CommandResult, Rejection},
-        format::V13,
+        format::{V13, V14},
         keys, read,
         record::{
             Account,
@@ -22,7 +22,7 @@ use crate::{
     limits::standbys::{EPOCHS_SKIPPED_ON_HOLD, STANDBYS_PER_ACCOUNT_MAX},
     transfers::moves,
 };
-use bulkhead_model::{AccountId, CellId, Epoch, api::control_plane::ResourceAmounts};
+use bulkhead_model::{AccountId, CellId, Epoch, api::control_plane::ResourceAmounts, clock::is_far_ahead};
 use bulkhead_raft_store::StoreError;
 use bulkhead_transfer::{Move, MoveStep};
 use std::time::Duration;
@@ -35,10 +35,15 @@ pub fn run(changes: &mut ChangeSet<'_>, command: StandbyCommand) -> ApplyResult 
         }
         StandbyCommand::AddStandbyV11 { .. } => unreachable!("`machine::legacy` applies superseded commands"),
         StandbyCommand::RecordSyncPoints { standbys } => {
+            let now = Some(changes.command_time()).filter(|_| changes.format_version >= V14);
+            let is_from_wrong_clock = |time| now.is_some_and(|now| is_far_ahead(time, now));
             for ((account, cell), (copy_epoch, sync_point)) in standbys {
                 if let Some(copy) = read::moves::account_copy(changes.view, account, &cell)?
                     && (copy.start_epoch, copy.standby_phase()) == (copy_epoch, Some(StandbyPhase::Following))
-                    && copy.standby.and_then(|existing| existing.sync_point).is_none_or(|last| last.at < sync_point.at)
+                    && copy
+                        .standby
+                        .and_then(|existing| existing.sync_point)
+                        .is_none_or(|last| last.at < sync_point.at || is_from_wrong_clock(last.at))
                 {
                     let standby = Some(Standby { phase: StandbyPhase::Following, sync_point: Some(sync_point) });
                     changes.put_or_delete_account_copy(account, &cell, Some(&CopyRecord { standby, ..copy }))?;

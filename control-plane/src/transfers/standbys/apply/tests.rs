@@ -184,6 +184,8 @@ fn outdated_sync_points_are_ignored() {
         [record_sync_point(fixture, 1, 5), record_sync_point(fixture, 1, 4), record_sync_point(fixture, 2, 6)],
         [Some(5); 3]
     );
+    record_sync_point(fixture, 1, 1 << 50);
+    assert_eq!(record_sync_point(fixture, 1, 6), Some(6), "the last one was dated in the future");
 
     record_phase(fixture, "c2", (1, StandbyPhase::Following), StandbyPhase::Clearing);
     assert_eq!((record_sync_point(fixture, 1, 7), standby_phase(fixture, "c2")), (None, Some(StandbyPhase::Clearing)));
