@@ -10,6 +10,7 @@ import pytest
 from botocore.exceptions import ClientError
 from support.disasters import back_up
 from support.fleet import moment, read, wait
+from support.sessions import client
 from support.standalone import Server
 from support.stored import set_clock
 from support.tools import REPOSITORY
@@ -125,6 +126,23 @@ def test_server_works_as_before_when_its_clock_returns(server):
     assert read(tenant.s3, "data", "log") == b"log"
     tenant.check_rewinds()
     wait_for_backup_dated_now(server)
+
+
+@pytest.mark.release
+def test_session_from_a_jump_does_not_work_again_on_its_date(server):
+    tenant = Tenant(server)
+    with clock_ahead(server, 100):
+        tenant.write_during_jump()
+        session = client(tenant.account, tenant.account.client("sts").get_session_token()["Credentials"])
+        assert read(session, "data", "new") == b"during"
+
+    server.start()
+    wait("the dates to be corrected", lambda: is_dated_now(tenant.account, "new"))
+    assert read(session, "data", "new") == "ExpiredToken"
+
+    with clock_ahead(server, 100):
+        assert read(tenant.s3, "data", "new") == b"during"
+        assert read(session, "data", "new") == "ExpiredToken"
 
 
 @pytest.mark.release

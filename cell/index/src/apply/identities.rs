@@ -143,7 +143,9 @@ pub(super) fn record_key_uses(
 ) -> ApplyResult {
     for (key, last_use) in uses {
         let row = keys::identities::access_key_last_use(&key);
-        let is_newer = transaction.get(&row)?.is_none_or(|stored_use| stored_use.used_at < last_use.used_at);
+        let is_newer = transaction.get(&row)?.is_none_or(|stored_use| {
+            stored_use.used_at < last_use.used_at || super::dates::is_from_wrong_clock(transaction, stored_use.used_at)
+        });
         if is_newer
             && let Some(credential) = transaction.get(&keys::credentials::by_access_key(&key))?
             && !moves::is_fenced_or_copy(transaction, credential.account)?
