@@ -9,7 +9,7 @@ use super::{
     index::{IndexHandle, RequestMetadata},
 };
 use bulkhead_cell_limits::{BUFFERED_KEY_USES_MAX, COMMIT_TIMEOUT, KEY_USE_RESOLUTION};
-use bulkhead_model::AccessKeyId;
+use bulkhead_model::{AccessKeyId, clock::is_far_ahead};
 use bulkhead_raft_store::StoreError;
 use bulkhead_service::Env;
 use parking_lot::Mutex;
@@ -35,7 +35,9 @@ impl AccessKeyUseBuffer {
         let view = index.local_view();
         let mut uses = Vec::new();
         for (key, last_use) in std::mem::take(&mut *self.0.lock()) {
-            let stored_use = view.access_key_last_use(&key)?;
+            // A stored use from a clock that was ahead counts as none.
+            let stored_use =
+                view.access_key_last_use(&key)?.filter(|stored| !is_far_ahead(stored.used_at, last_use.used_at));
             if stored_use.is_none_or(|stored_use| last_use.used_at >= stored_use.used_at.plus(KEY_USE_RESOLUTION)) {
                 uses.push((key, last_use));
             }

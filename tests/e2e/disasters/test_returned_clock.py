@@ -142,7 +142,7 @@ def test_session_from_a_jump_does_not_work_again_on_its_date(server):
 
     with clock_ahead(server, 100):
         assert read(tenant.s3, "data", "new") == b"during"
-        assert read(session, "data", "new") == "ExpiredToken"
+        assert read(session, "data", "new") == "InvalidToken"
 
 
 @pytest.mark.release

@@ -31,9 +31,14 @@ async fn last_key_use_is_recorded_hourly_until_key_is_deleted() {
 
     let time_at_hour = |hours: u32| Timestamp(1_000_000).plus(KEY_USE_RESOLUTION * hours);
     let within_first_hour = Timestamp(time_at_hour(0).0 + 1);
-    for (used_at, expected) in
-        [(time_at_hour(0), time_at_hour(0)), (within_first_hour, time_at_hour(0)), (time_at_hour(1), time_at_hour(1))]
-    {
+    let future = env.clock.wall_time().plus(Duration::from_hours(2_400));
+    for (used_at, expected) in [
+        (time_at_hour(0), time_at_hour(0)),
+        (within_first_hour, time_at_hour(0)),
+        (time_at_hour(1), time_at_hour(1)),
+        (future, future),
+        (time_at_hour(2), time_at_hour(2)),
+    ] {
         for key in [&known_key, &unknown_key] {
             node.access_key_uses
                 .record_use(key, AccessKeyLastUse { used_at, region: "here".into(), service: "s3".into() });
