@@ -35,7 +35,7 @@ pub fn run(changes: &mut ChangeSet<'_>, command: StandbyCommand) -> ApplyResult 
         }
         StandbyCommand::AddStandbyV11 { .. } => unreachable!("`machine::legacy` applies superseded commands"),
         StandbyCommand::RecordSyncPoints { standbys } => {
-            let now = Some(changes.command_time()).filter(|_| changes.format_version >= V14);
+            let now = (changes.format_version >= V14).then_some(changes.command_time());
             let is_from_wrong_clock = |time| now.is_some_and(|now| is_far_ahead(time, now));
             for ((account, cell), (copy_epoch, sync_point)) in standbys {
                 if let Some(copy) = read::moves::account_copy(changes.view, account, &cell)?
