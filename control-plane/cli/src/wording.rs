@@ -251,7 +251,8 @@ mod tests {
     fn keys_of_tenants_are_never_changed() {
         let wording = Wording::for_server(Path::new("/d"), true, false);
         wording.keep("in the cell.txt");
-        let objects = serde_json::json!([{ "key": "bulkhead user guide", "remedy": "bulkhead health" }]);
+        let objects = r#"[{ "key": "bulkhead user guide", "remedy": "bulkhead health" }]"#;
+        let objects: serde_json::Value = serde_json::from_str(objects).expect("valid JSON");
         wording.keep_names_in("", &objects);
         assert_eq!(
             wording.message("the cell lacks in the cell.txt and bulkhead user guide; run bulkhead health"),
