@@ -59,7 +59,7 @@ def upgrade(server, description):
     assert earlier_state.items() <= json.loads(state_file.read_text()).items()
 
     # The variables and the file apply meanwhile, and a held upgrade does not finish.
-    build = json.loads(server.run("about").stdout)["build"]
+    build = json.loads(subprocess.check_output([f"{server.programs}/bulkhead", "about"]))["build"]
     upgrade_file.write_text(json.dumps({"build": build, "healthy_seconds": WEEK_SECONDS}))
     variables |= {"MINIO_ROOT_PASSWORD": "second-secret"}
     declare_bucket("declared")
