@@ -74,18 +74,18 @@ impl ProcessReportTracker {
     }
 
     pub fn record_machine_token_use(&self, address: IpAddr) {
-        *self.machine_token_use.lock() = Some((address, self.clock.machine_time()));
+        *self.machine_token_use.lock() = Some((address, self.clock.wall_time()));
     }
 
     /// Returns the address of a process that has recently needed the machine token to call this node.
     pub fn local_machine_token_user(&self) -> Option<IpAddr> {
         let (address, used_at) = (*self.machine_token_use.lock())?;
-        (self.clock.machine_time() < used_at.plus(MACHINE_TOKEN_SILENCE_MIN)).then_some(address)
+        (self.clock.wall_time() < used_at.plus(MACHINE_TOKEN_SILENCE_MIN)).then_some(address)
     }
 
     /// Like [`Self::local_machine_token_user`], for all nodes of the control plane.
     pub fn machine_token_user(&self) -> Option<IpAddr> {
-        let cutoff = self.clock.machine_time().minus(MACHINE_TOKEN_SILENCE_MIN);
+        let cutoff = self.clock.wall_time().minus(MACHINE_TOKEN_SILENCE_MIN);
         let reports = self.reports.lock();
         let mut recent_reports = without_cell_nodes(&reports).filter(|(_, report)| report.reported_at >= cutoff);
         self.local_machine_token_user().or_else(|| recent_reports.find_map(|(_, report)| report.machine_token_user))
@@ -102,7 +102,7 @@ impl ProcessReportTracker {
         if !(certificates.is_empty() && is_cell_node)
             && (reports.len() < TLS_REPORTS_MAX || reports.contains_key(&process))
         {
-            let reported_at = self.clock.machine_time();
+            let reported_at = self.clock.wall_time();
             reports.insert(process, Report { reported_at, s3_address, certificates, machine_token_user });
         }
     }
@@ -122,7 +122,7 @@ impl ProcessReportTracker {
             .filter_map(|(_, report)| Some((report.reported_at, report.s3_address?)))
             .collect();
         let latest_reported_at = routers.iter().map(|(reported_at, _)| *reported_at).max().unwrap_or_default();
-        let cutoff = latest_reported_at.min(self.clock.machine_time().minus(PROCESS_DOWN_AFTER));
+        let cutoff = latest_reported_at.min(self.clock.wall_time().minus(PROCESS_DOWN_AFTER));
         routers
             .into_iter()
             .filter(|(reported_at, _)| *reported_at >= cutoff)
@@ -142,7 +142,7 @@ impl ProcessReportTracker {
             supports_signed_vouchers: true,
         });
 
-        let now = self.clock.machine_time();
+        let now = self.clock.wall_time();
         let mut reports = self.reports.lock();
         reports
             .retain(|process, report| nodes.contains(process) || now < report.reported_at.plus(TLS_REPORT_RETENTION));
@@ -260,6 +260,15 @@ mod tests {
         let [certificate] = &status.expiring[..] else { panic!("{status:?}") };
         assert_eq!((certificate.process.as_str(), certificate.expires_at), ("c1-2", NOW.plus(DAY * 12)));
         assert!(certificate.recommended_action.contains("`bulkhead tls renew`"), "{}", certificate.recommended_action);
+    }
+
+    #[test]
+    fn report_is_recent_although_the_clock_has_jumped_back() {
+        let (tracker, clock) = new_tracker();
+        clock.set_trusted_time(NOW, NOW);
+        clock.set_manual_time(NOW.minus(DAY));
+        tracker.record_report(report(control_plane(), 90));
+        assert!(tracker.last_report_times()[0].1 >= NOW);
     }
 
     #[test]

@@ -286,7 +286,7 @@ pub fn with_start_times(
     let mut problems: Vec<_> = detected_problems
         .into_iter()
         .map(|DetectedProblem { severity, kind, subject, description, tenant_impact, remediation }| {
-            let since = start_times.get(&(subject.clone(), kind)).copied().unwrap_or(now);
+            let since = start_times.get(&(subject.clone(), kind)).map_or(now, |since| now.min(*since));
             Problem { severity, kind, subject, description, tenant_impact, since, recommended_action: remediation }
         })
         .collect();

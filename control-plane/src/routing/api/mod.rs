@@ -109,7 +109,7 @@ async fn look_up(
         cx.health.retired_cell_contacts.lock().insert(lookup.cell.clone(), cx.env.clock.now());
     }
 
-    let cutoff = cx.env.clock.machine_time().minus(PROCESS_DOWN_AFTER);
+    let cutoff = cx.env.clock.wall_time().minus(PROCESS_DOWN_AFTER);
     let routers =
         cx.process_reports.last_report_times().into_iter().filter_map(|(process, reported_at)| match process {
             FleetProcess::Router { admin_address } => (reported_at >= cutoff).then_some(admin_address),

@@ -168,7 +168,7 @@ pub fn target_with_local_files(cx: &Context, target: &BackupTarget) -> Option<Ba
 /// Returns the members of the control plane, except those that have stopped reporting to this node.
 pub fn running_nodes(cx: &Context) -> Vec<NodeId> {
     let is_starting = cx.env.clock.now() < cx.health.started_at + PROCESS_DOWN_AFTER;
-    let cutoff = cx.env.clock.machine_time().minus(PROCESS_DOWN_AFTER);
+    let cutoff = cx.env.clock.wall_time().minus(PROCESS_DOWN_AFTER);
     let report_times = cx.process_reports.last_report_times();
     let is_reporting = |node: NodeId| {
         report_times.iter().any(|(process, at)| *process == FleetProcess::ControlPlane { node } && *at >= cutoff)
