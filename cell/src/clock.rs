@@ -1,8 +1,8 @@
 //! The cell's time: the time on which most of its nodes' clocks agree, so that a jump of one clock has no effect.
 //!
 //! Between comparisons with the other nodes' clocks, this node's time advances by its monotonic clock. A jump of most
-//! clocks moves the cell's time, and is caught by the [trusted time](bulkhead_model::clock). This module must not depend
-//! on stored data.
+//! clocks moves the cell's time, and is caught by the [trusted time](bulkhead_model::clock). This module must not
+//! depend on stored data.
 
 use bulkhead_cell_limits::CLOCK_SKEW_MAX;
 use bulkhead_model::Timestamp;

@@ -69,9 +69,9 @@ impl ChunkStore {
 }
 
 impl ChunkStoreInner {
-    /// Returns the record that a standalone node must check again if a read fails, because an earlier read failed and no
-    /// other copy can replace it. Once the chunk counts as lost, only tenants' reads cause a check, so that repair does
-    /// not read bad sectors over and over.
+    /// Returns the record that a standalone node must check again if a read fails, because an earlier read failed and
+    /// no other copy can replace it. Once the chunk counts as lost, only tenants' reads cause a check, so that repair
+    /// does not read bad sectors over and over.
     pub(crate) fn damaged_only_copy(&self, id: ChunkId, class: IoClass) -> Option<RecordLocation> {
         let disk = self.is_standalone.load(Ordering::Relaxed).then(|| self.local_store.first_disk())?;
         let location = disk.components.chunk_index.damaged_location(id)?;

@@ -2,7 +2,8 @@
 //! with those in the backup. Stores nothing.
 //!
 //! The pages arrive newest first, so the first value of each row is the one that a restore would keep. The rows that
-//! were seen must therefore be remembered. If there are too many, each pass over the pages handles only a share of them.
+//! were seen must therefore be remembered. If there are too many, each pass over the pages handles only a share of
+//! them.
 
 use super::{digests, error::TransferError, export::TransferPage};
 use bulkhead_cell_index::{

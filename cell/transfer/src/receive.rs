@@ -191,7 +191,8 @@ impl TransferService {
     }
 
     /// Waits until this cell's clock has reached `source_time`, so that later commands get timestamps after those of
-    /// the imported rows. Fails if the clock is too far behind, unless the difference shows that the source's was wrong.
+    /// the imported rows. Fails if the clock is too far behind, unless the difference shows that the source's was
+    /// wrong.
     pub(super) async fn wait_for_clock_to_reach(
         &self,
         source_time: Timestamp,

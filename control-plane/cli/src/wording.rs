@@ -149,7 +149,8 @@ impl Wording {
         let mut result = String::new();
         let mut copied = 0;
         for (start, end) in ranges {
-            let (start, end) = (start.max(copied), end.max(copied));
+            let start = start.max(copied);
+            let end = end.max(copied);
             result.push_str(&self.adapt(&text[copied..start], reword));
             result.push_str(&text[start..end]);
             copied = end;

@@ -125,8 +125,8 @@ impl Clock {
         sleep_until(target - Duration::from_nanos_u128(remainder_nanos))
     }
 
-    /// Returns the wall time, for dates and for the expiry of credentials. During a [jump](Clock::jump), it is the later
-    /// of the clock and the trusted time. It may jump in both directions.
+    /// Returns the wall time, for dates and for the expiry of credentials. During a [jump](Clock::jump), it is the
+    /// later of the clock and the trusted time. It may jump in both directions.
     pub fn wall_time(&self) -> Timestamp {
         let (clock_time, jump) = self.read();
         jump.map_or(clock_time, ClockJump::later)

@@ -12,6 +12,7 @@ use bulkhead_hosting::{
 };
 use bulkhead_service::{
     auth::Token,
+    durable,
     env::{Clock, Rng},
     secret_file::{SecretFile, parse_key},
     tls::MutualTls,
@@ -154,7 +155,7 @@ fn check_fleet_key(host_dir: &HostDir) -> anyhow::Result<()> {
     }
     for file in wrong_files {
         tracing::warn!("{} is damaged, and will be generated again", file.display());
-        fs::rename(&file, file.with_added_extension("damaged"))
+        durable::sync_and_rename(&file, &file.with_added_extension("damaged"))
             .with_context(|| format!("cannot rename {}", file.display()))?;
     }
     Ok(())

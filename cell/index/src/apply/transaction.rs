@@ -70,7 +70,8 @@ impl<'a> Transaction<'a> {
         }
     }
 
-    /// Returns the time of this command, which is not before that of an earlier one unless it was [set back](crate::dates).
+    /// Returns the time of this command, which is not before that of an earlier one unless it was [set
+    /// back](crate::dates).
     pub fn time(&self) -> Timestamp {
         self.cell_state.last_applied_at
     }

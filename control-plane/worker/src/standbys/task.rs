@@ -71,7 +71,8 @@ impl Task for UpdateStandby {
                     Ok(None) => {}
                     Ok(Some(mismatch)) => return Ok(mismatch),
                     Err(CopyRoundError::Retry(reason)) => {
-                        // The account's cell may return from a snapshot, and use the standby's position for other changes.
+                        // The account's cell may return from a snapshot, and use the standby's position for other
+                        // changes.
                         updater.digests_matched_at = None;
                         (task_context.report_progress)(StandbyReport::Stalled(reason));
                         tokio::time::sleep(COPY_RETRY_PAUSE).await;

@@ -12,8 +12,8 @@
 //! distinguished from damage. Such a node must be replaced.
 //!
 //! The drawback, as in etcd, is that bit rot in a record of the newest file that contains a whole sector of zeros is
-//! mistaken for a torn record. A sole node has no other copy, so [`crate::log_repair`] first checks whether the state or
-//! a later record shows that the record was committed.
+//! mistaken for a torn record. A sole node has no other copy, so [`crate::log_repair`] first checks whether the state
+//! or a later record shows that the record was committed.
 
 use super::LogTypes;
 use crate::limits::RAFT_ENTRY_BYTES_MAX;

@@ -1,3 +1,5 @@
+//! Tests of keeping, saving and confirming the trusted time.
+
 use super::*;
 use crate::medium::StorageMedium;
 use bulkhead_model::clock::ClockJump;

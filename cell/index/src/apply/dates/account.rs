@@ -61,7 +61,8 @@ pub(super) fn redate_records(
 /// had kept the size that it had before the jump until now.
 pub(super) fn redate_storage_meter(transaction: &mut Transaction<'_>, bucket: BucketId) -> Result<(), StoreError> {
     let Some(mut state) = transaction.get(&keys::buckets::state(bucket))? else { return Ok(()) };
-    let (account, metered_bucket) = (state.owner, state.metering_bucket_id.unwrap_or(bucket));
+    let account = state.owner;
+    let metered_bucket = state.metering_bucket_id.unwrap_or(bucket);
     let now = transaction.time();
     let hour = Hour::containing(now);
 
