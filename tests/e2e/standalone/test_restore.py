@@ -3,6 +3,7 @@
 import os
 import shutil
 import signal
+import tempfile
 from pathlib import Path
 
 import pytest
@@ -158,9 +159,20 @@ def test_rehearsal_changes_nothing_in_the_target(original):
     assert files_in(original.backups) == before and not next_target.exists()
 
 
+@pytest.fixture
+def disks():
+    """A host refuses to join with a file system in memory, which the test's directory may be."""
+    with tempfile.TemporaryDirectory(prefix="hosts-", dir="/var/tmp") as directory:
+        yield directory
+
+
 @pytest.mark.release
 @pytest.mark.unstarted
-def test_init_restores_a_lost_server_onto_three_hosts(hosts, original):
+def test_init_restores_a_lost_server_onto_three_hosts(disks, hosts, original):
+    for host in hosts.hosts.values():
+        host.disk = Path(disks, host.name)
+        host.disk.mkdir()
+
     root = original.root()
     original.run("recovery-file", "save", original.recovery_file)
     original.stop()
