@@ -83,7 +83,7 @@ fn overview_template(root: &Command) -> String {
     }
 
     let options = format!("{header_style}Global options:{header_style:#}\n{{options}}");
-    format!("{{about}}\n\n{{usage-heading}} {{usage}}\n\n{commands}\n{options}{{after-help}}")
+    format!("{{about}}\n{{usage-heading}} {{usage}}\n\n{commands}\n{options}{{after-help}}")
 }
 
 /// Switches a subcommand's help to the two-column layout. clap spreads each option over three or more lines if a

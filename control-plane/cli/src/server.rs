@@ -28,7 +28,7 @@ pub struct ServerOptions {
     /// Fleet file whose changes are applied at each start, as with `bulkhead apply`.
     #[arg(long, env = "BULKHEAD_FILE")]
     pub file: Option<PathBuf>,
-    /// At this start, let the fleet file and the default buckets overwrite what was changed by hand.
+    /// At this start, let the fleet file and default buckets overwrite changes made by hand.
     #[arg(long)]
     pub overwrite: bool,
     #[command(flatten)]
