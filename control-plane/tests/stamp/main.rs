@@ -115,13 +115,15 @@ async fn stamp_with_crash(fleet: &mut Fleet, cell: &str, fail_point: &str, crash
     fleet.start_control_plane(Some(&format!("{fail_point}:{crash_hit}"))).await?;
     fleet.request_stamp(cell).await?;
     let has_crashed = match fleet.wait_for_state_or_crash(cell, |state| *state == CellState::Active).await? {
-        WaitOutcome::ControlPlaneDied => {
-            fleet.start_control_plane(None).await?;
-            fleet.wait_for_state(cell, |state| *state == CellState::Active).await?;
-            true
-        }
-        WaitOutcome::StateReached => false,
+        WaitOutcome::ControlPlaneDied => true,
+        // The last step makes the cell active just before it reaches its fail point.
+        WaitOutcome::StateReached => fleet.last_operation(cell).await.is_err(),
     };
+    if has_crashed {
+        fleet.wait_for_crash().await?;
+        fleet.start_control_plane(None).await?;
+        fleet.wait_for_state(cell, |state| *state == CellState::Active).await?;
+    }
 
     fleet.check_stamped_once(cell)?;
     let (_, steps) = fleet.last_operation(cell).await?;
