@@ -163,11 +163,15 @@ impl CellMonitor {
                     None => CellHealth::ReadyNodes(observation.ready_node_count),
                 }
             }
-            None if now.saturating_duration_since(self.started_at) >= CELL_OBSERVATION_AGE_MAX => {
-                CellHealth::Unreachable
-            }
+            None if !self.has_just_started() => CellHealth::Unreachable,
             Some(_) | None => CellHealth::Unknown,
         }
+    }
+
+    /// Whether this process has been running for less than [`CELL_OBSERVATION_AGE_MAX`], so that cells which started
+    /// with it may not answer yet.
+    pub fn has_just_started(&self) -> bool {
+        self.clock.now().saturating_duration_since(self.started_at) < CELL_OBSERVATION_AGE_MAX
     }
 
     /// Returns the used capacity of a cell: the data that its accounts hold, plus the storage that they have reserved

@@ -22,7 +22,10 @@ use crate::{
     accounts::plan::restrictions,
     context::{Context, task_pool::TaskPool},
     directory::{DirectoryError, read, record::target_claims::TargetRole},
-    limits::backups::{CONCURRENT_BACKUPS_PER_WORKER, CONCURRENT_RESTORE_CLEANUPS, CONCURRENT_RESTORES_PER_WORKER},
+    limits::{
+        RECONCILE_INTERVAL,
+        backups::{CONCURRENT_BACKUPS_PER_WORKER, CONCURRENT_RESTORE_CLEANUPS, CONCURRENT_RESTORES_PER_WORKER},
+    },
 };
 use bulkhead_api::{BackupPoint, BackupTarget, RestoreOutcome};
 use bulkhead_model::{AccountId, CellId, api::cell::RESTRICTIONS, restrictions::Restriction};
@@ -187,6 +190,11 @@ async fn back_up(cx: &Context, account: AccountId) -> Result<(), BackupError> {
         }
         return Ok(cx.propose(BackupCommand::DeleteBackupRecord { account }).await?);
     };
+
+    // After a reboot, backups are due before the cell is up. That is no failure.
+    while cx.cell_monitor.has_just_started() && cell_client.status().await.is_err() {
+        cx.env.clock.sleep_coarse(RECONCILE_INTERVAL).await;
+    }
 
     let interval = Duration::from_secs(u64::from(target.interval_hours) * 3_600);
     let source = BackupSource {
