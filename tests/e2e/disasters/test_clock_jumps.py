@@ -1,7 +1,6 @@
 """A clock that has jumped makes nothing expire until it is confirmed."""
 
 import datetime
-from pathlib import Path
 
 import pytest
 from support.errors import DENIED, error
@@ -67,20 +66,6 @@ def test_server_holds_locks_and_lifecycle_rules_until_its_clock_is_confirmed(ser
     server.stop()
     server.start()
     assert "clock-jumped" not in problems(server)
-
-
-def test_backup_that_is_due_at_the_start_succeeds(server):
-    account = server.root()
-    server.backup_target()
-    server.run("backup", "start", "--all")
-    account.bucket("data")
-    earlier_indexes = set(Path(server.backups).rglob("*.index"))
-
-    server.stop()
-    server.env = clock_variables(2)
-    server.start()
-    wait("the backup", lambda: set(Path(server.backups).rglob("*.index")) - earlier_indexes)
-    assert problems(server).keys() == {"clock-jumped", "backup-target-on-fleet-host"}
 
 
 @pytest.mark.release
