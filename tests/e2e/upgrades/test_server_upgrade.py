@@ -1,4 +1,4 @@
-"""The upgrade of a standalone server can be undone until it is finished."""
+"""The upgrade of a standalone server can be undone until `bulkhead rollout finish`."""
 
 import subprocess
 from pathlib import Path
