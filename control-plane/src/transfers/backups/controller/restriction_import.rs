@@ -218,7 +218,7 @@ async fn open_current_repository(cx: &Context) -> Result<Option<BackupRepository
     let target = match serving_cell {
         Some((cell, _)) => backups::plan::target::current_target(cx, cell).await?,
         None if cells.values().any(|cell| is_routed(&cell.state)) => {
-            return Err(BackupError::Unavailable("no cell is serving requests".into()));
+            return Err(BackupError::Unavailable("waiting for the accounts to be served".into()));
         }
         // Use the backup target that the directory records. No cell remains that could know of a newer one, and no cell
         // can be added during a hold.
