@@ -19,7 +19,7 @@ def postdate(fleet, account, point):
     """Gives a stored backup a later date, as a disconnected worker would after a failover."""
     reader, place = runpy.run_path(READER), f"index {point['index']}"
     chain = reader["Chain"](
-        Path(fleet.backups, account.id, point["chain"]), bytes.fromhex(Path(fleet.backup_key).read_text())
+        Path(fleet.backups, account.id, point["chain"]), bytes.fromhex(Path(fleet.backup_key).read_text()), set()
     )
     file, end, summary = chain.indexes[point["index"]]
     old, nonce, at = file.read_bytes(), os.urandom(12), summary["point"]["at"]

@@ -50,6 +50,8 @@ def test_only_the_backups_of_accounts_that_the_owner_has_purged_expire(server):
     restart_days_later(new, 31)
     assert expiry_times(new)[purged.id], "nothing expires by an unconfirmed clock"
     new.run("clock", "confirm")
+    # Expired backups are looked for at each start, and otherwise seldom.
+    restart_days_later(new, 31)
 
     wait("the expiry", lambda: not Path(server.backups, purged.id).exists())
     assert expiry_times(new) == dict.fromkeys([restored.id, lost.id, rehearsed.id])

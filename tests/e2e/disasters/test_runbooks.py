@@ -187,7 +187,7 @@ def test_the_runbook_for_a_lost_fleet_rebuilds_it_from_the_backups(fleet):
     )
     restored = runbook.step(1)
     for name, (account, bodies) in accounts.items():
-        assert name in restored
+        assert account.id in restored
         account.on(new).assert_holds(name, bodies)
     runbook.step(2)
     runbook.step(3)
