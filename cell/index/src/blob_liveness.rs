@@ -106,7 +106,7 @@ impl<R: StateReader> BlobLiveness<R> {
         })
     }
 
-    /// Keeps the chunks that a recovery protects until the protection has ended by the expiry time of `clock` too. Jobs
+    /// Uses the expiry time of `clock`, so that a clock jump cannot end a recovery's protection of chunks early. Jobs
     /// that delete unreferenced chunks must use this.
     ///
     /// # Errors

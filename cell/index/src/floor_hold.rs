@@ -22,7 +22,7 @@ pub enum Verdict {
     /// Submit it, and then apply these corrections to its outcome.
     Submit(HeldDeletions),
     Reject(Rejection),
-    /// It cannot run safely until the jump or the upgrade has ended.
+    /// The command is unsafe during a clock jump, unless the upgrade is finished.
     Postpone,
 }
 

@@ -1,5 +1,5 @@
-//! What this process knows about its claims of the backup target: whether it has kept running since it last saw its
-//! own, and whether the start of a standalone server still waits for the comparison.
+//! The state of this process's claims of the backup target: whether the process has kept running since it last saw its
+//! own claim, and whether the start of a standalone server still waits for the comparison.
 
 use crate::{
     directory::{Directory, read, record::target_claims::TargetClaims},

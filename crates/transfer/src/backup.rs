@@ -35,8 +35,8 @@ impl std::fmt::Debug for BackupKey {
 /// Identifies the history of an account up to the state from which a page was exported. A position alone does not,
 /// because a cell whose disks were returned to a snapshot, or were copied, uses the same positions for other changes.
 ///
-/// It covers the whole change feed, and not only the entries before the position, because a page holds the current
-/// values of its rows. Stored in backups as JSON: the format is frozen.
+/// The witness covers the whole change feed, and not only the entries before the position, because a page holds the
+/// current values of its rows. Stored in backups as JSON: the format is frozen.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FeedWitness {
     /// The number that the feed's next entry would get.

@@ -58,6 +58,6 @@ pub struct RolloutStatus {
 pub struct ServerUpgradeStatus {
     /// False while starting the previous program undoes the upgrade.
     pub is_finished: bool,
-    /// What waits for the upgrade, and when it finishes.
+    /// The features that wait for the upgrade, and when the upgrade finishes.
     pub description: String,
 }

@@ -72,7 +72,7 @@ async fn start(api: &Connection, stored: &StoredBackups, skip_damaged: bool) -> 
         Err(error) => error,
     };
 
-    // That restore may have finished since the backups were listed.
+    // An earlier restore of the account may have finished since the backups were listed.
     let last_restore = api.call_optional(backups::LAST_RESTORE.with_ids(&stored.account_id)).await?;
     last_restore.filter(|restore| restore.outcome.failure_reason.is_none()).ok_or(error)
 }

@@ -34,7 +34,7 @@ use std::{
 /// Ends the error of a node that cannot start with its log. It does not apply to the only node of a group.
 pub const REPLACEMENT_ADVICE: &str = "; replace the node under a new id";
 
-/// What [`repair_offline`] has done.
+/// The result of [`repair_offline`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RepairedLog {
     /// The first place that was damaged.

@@ -1,7 +1,7 @@
 //! The file that holds the trusted time.
 //!
-//! It has two copies of one record, in different blocks, and is overwritten in place. A save therefore needs no free
-//! space, and a torn write or a damaged block leaves the other copy.
+//! The file has two copies of one record, in different blocks, and is overwritten in place. A save therefore needs no
+//! free space, and a torn write or a damaged block leaves the other copy.
 
 use crate::{medium::StorageMedium, memory::MemoryDisk};
 use bulkhead_model::Timestamp;

@@ -1,4 +1,4 @@
-//! What each server and the backup target must contain. All times are true times.
+//! The expected contents of each server and of the backup target. All times are true times.
 
 use crate::fleet::{
     features::objects,
