@@ -5,6 +5,7 @@ import os
 import re
 import shlex
 import shutil
+import sys
 
 import pytest
 from support import shared_fleet
@@ -52,6 +53,13 @@ def pytest_runtest_makereport(item):
         if hasattr(report.longrepr, "addsection"):
             report.longrepr.addsection("last output and warnings", excerpt)
     return report
+
+
+def pytest_runtest_logreport(report):
+    """Reports a failure at once, because a run that is cut off prints no summary."""
+    if report.failed and "PYTEST_XDIST_WORKER" not in os.environ:
+        excerpt = "\n".join(line[:300] for line in report.longreprtext.splitlines()[-OUTPUT_LINES:])
+        print(f"\nFAILED {report.nodeid}\n{excerpt}", file=sys.__stdout__, flush=True)
 
 
 def pytest_terminal_summary(terminalreporter):
