@@ -17,7 +17,7 @@ def test_accounts_are_placed_in_both_cells(fleet, account):
     second.bucket("second")
 
 
-# In CI, the control plane's tests stamp a cell when headroom is short, and the test on three hosts certifies one.
+# In CI, the control plane's tests stamp a cell when headroom is short, and the test of three servers certifies one.
 @pytest.mark.release
 @pytest.mark.alone
 @pytest.mark.unstarted

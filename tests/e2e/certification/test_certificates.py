@@ -87,7 +87,7 @@ def assert_measures_coded_reads(certificate, report):
     assert "coded data read at" in report
 
 
-# In CI, the test on three hosts certifies a replicated cell.
+# In CI, the test of three servers certifies a replicated cell.
 @pytest.mark.alone
 @pytest.mark.parametrize(
     "is_coded",

@@ -15,7 +15,9 @@ ALL_OPTIONS = [
 ]
 # These certify a cell while other pods run, or at rates that were fitted to the machine, so they need all of it.
 RELEASE_SCENARIOS = [
-    pytest.param(name, marks=[pytest.mark.release, pytest.mark.alone]) for name in ("fleet_changes", "fleet_defaults")
+    pytest.param("fleet_failures", marks=pytest.mark.release),
+    pytest.param("fleet_changes", marks=[pytest.mark.release, pytest.mark.alone]),
+    pytest.param("fleet_defaults", marks=[pytest.mark.release, pytest.mark.alone]),
 ]
 
 
@@ -59,7 +61,7 @@ def test_invalid_values_are_rejected(values, message, scratch):
 
 @pytest.mark.load
 @pytest.mark.timeout(2400, func_only=True)
-@pytest.mark.parametrize("scenario", ["standalone", "fleet_failures", *RELEASE_SCENARIOS])
+@pytest.mark.parametrize("scenario", ["standalone", *RELEASE_SCENARIOS])
 def test_release_keeps_its_data_and_keys(scenario, programs, scratch):
     for program in (HELM, CLIENTS / "kubernetes-server/bin/kube-apiserver", "bwrap", "nft", "mkfs.ext4"):
         require(program)

@@ -92,7 +92,7 @@ def test_container_runs_a_standalone_server_as_any_user(container_system):
     container_system.install_and_use("container_server")
 
 
-# In CI, systemd runs and restarts the services of the fleet on three hosts.
+# In CI, systemd runs and restarts the services of the three servers.
 @pytest.mark.release
 def test_systemd_units_run_and_restart_the_services(system, deb, next_deb):
     system.add(deb, "first.deb")
@@ -110,9 +110,10 @@ def test_common_setup_mistakes_are_explained(system, deb):
     system.install_and_use("mistakes")
 
 
+@pytest.mark.release
 @pytest.mark.load
 @pytest.mark.timeout(2400, func_only=True)
-@pytest.mark.parametrize("hosts", ["three", pytest.param("nine", marks=pytest.mark.release)])
+@pytest.mark.parametrize("hosts", ["three", "nine"])
 def test_fleet_on_hosts(hosts, debian_tarball, deb, scratch):
     require("aws")
     require("bridge")

@@ -7,7 +7,8 @@ from support.namespaces import isolated
 from support.tools import REPOSITORY, run_tool, script
 
 
-# The new cell must pass its load test, which other tests could starve.
+# The new cell must pass its load test, which other tests could starve. In CI, the simulation drains a server into a fleet.
+@pytest.mark.release
 @pytest.mark.alone
 def test_server_grows_into_three_hosts_under_load_and_loses_nothing(programs, scratch):
     # A host refuses a file system in memory, which `scratch` may be.

@@ -15,7 +15,8 @@ from support.tools import REPOSITORY, run_tool, script
 from support.traffic import uninterrupted_writes
 
 
-# The cells must pass their load tests, which other tests could starve.
+# The cells must pass their load tests, which other tests could starve. In CI, a stolen instance on AWS is revoked.
+@pytest.mark.release
 @pytest.mark.alone
 @pytest.mark.timeout(1500, func_only=True)
 def test_stolen_machine_is_confined_and_locked_out(programs, scratch):
