@@ -5,6 +5,7 @@
 use bulkhead_model::{AccountId, CellId, Timestamp};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 
 /// The backup target: the store to which backups are written, and their schedule. File paths refer to the control
 /// plane's machines.
@@ -102,6 +103,15 @@ pub struct AccountBackupStatus {
     pub last_error: Option<String>,
 }
 
+/// The requests for an immediate backup of one account, which are numbered from 1.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct BackupRequests {
+    /// The number of the latest request.
+    pub latest: u64,
+    /// The number of the latest request after which a backup has started and succeeded.
+    pub completed: u64,
+}
+
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[schemars(rename = "Backups")]
 pub struct BackupOverview {
@@ -109,6 +119,10 @@ pub struct BackupOverview {
     /// The scopes in which new accounts are also backed up.
     pub scopes: Vec<BackupScope>,
     pub accounts: Vec<AccountBackupStatus>,
+    /// By account id. Requests are not numbered until an upgrade from release 0.1.0 is finished.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    #[schemars(with = "BTreeMap<String, BackupRequests>")]
+    pub requests: BTreeMap<AccountId, BackupRequests>,
     #[serde(rename = "last_good_drill")]
     pub last_successful_drill: Option<BackupRestore>,
     /// The reason that this fleet can restore from the target but not write to it. Present only in the response to

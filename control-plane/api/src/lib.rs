@@ -44,8 +44,8 @@ pub use audit_backup::{
     BackedUpAuditEntries,
 };
 pub use backups::{
-    AccountBackupStatus, BackupOverview, BackupPoint, BackupProgress, BackupRestore, BackupRestoreRequest, BackupScope,
-    BackupTarget, RestoreKind, RestoreOutcome, StoredBackups,
+    AccountBackupStatus, BackupOverview, BackupPoint, BackupProgress, BackupRequests, BackupRestore,
+    BackupRestoreRequest, BackupScope, BackupTarget, RestoreKind, RestoreOutcome, StoredBackups,
 };
 pub use cell_recovery::{BlockedAccount, CellRecovery, CellRecoveryPlan};
 pub use cells::{

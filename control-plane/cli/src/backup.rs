@@ -17,14 +17,15 @@ use crate::{
     endpoints::{accounts, backups},
     limits::PROGRESS_POLL_INTERVAL,
     progress::{Progress, ProgressAmount},
+    upgrade::has_backup_since,
 };
 use bulkhead_api::{
     AccountBackupStatus, BackupOverview, BackupRestore, BackupRestoreRequest, BackupScope, BackupTarget, RestoreKind,
     StoredBackups, periods::parse_past_time,
 };
+use bulkhead_hosting::protocol::standalone_cell;
 use bulkhead_model::{
     AccountId, CellId,
-    clock::is_far_ahead,
     text::{format_bytes, format_count},
 };
 use bulkhead_service::env::Clock;
@@ -355,24 +356,25 @@ async fn start(api: &Connection, scope: &BackupScope, wait: WaitOption) -> Resul
     let deadline = clock.now() + Duration::from_secs(wait.wait);
     let due_time_by_account: BTreeMap<_, _> =
         overview.accounts.iter().map(|backup| (backup.account_id, backup.due_at)).collect();
+    let own_requests = overview.requests.clone();
 
-    let is_running = |backup: &AccountBackupStatus| {
-        backup.last_error.is_none()
-            && due_time_by_account
-                .get(&backup.account_id)
-                // A backup that is dated in the future is an old one, from a clock that was ahead.
-                .is_some_and(|due| {
-                    backup.last_backup.as_ref().is_none_or(|last| last.at < *due || is_far_ahead(last.at, *due))
-                })
+    let count_running = |overview: &BackupOverview| {
+        let is_done = |backup: &AccountBackupStatus| {
+            let account = &backup.account_id;
+            match own_requests.get(account) {
+                Some(own) => overview.requests.get(account).is_some_and(|requests| requests.completed >= own.latest),
+                None => due_time_by_account.get(account).is_some_and(|due_at| has_backup_since(backup, *due_at)),
+            }
+        };
+        overview.accounts.iter().filter(|backup| backup.last_error.is_none() && !is_done(backup)).count() as u64
     };
 
     let mut progress = Progress::start();
     let total = due_time_by_account.len() as u64;
-    while overview.accounts.iter().any(is_running) && clock.now() < deadline {
-        let running_count = overview.accounts.iter().map(|backup| u64::from(is_running(backup))).sum::<u64>();
+    while count_running(&overview) > 0 && clock.now() < deadline {
         let progress_amount = match overview.accounts.as_slice() {
             [backup] => fetch_progress(api, backup.account_id).await,
-            _ => ProgressAmount::Accounts { done: total.saturating_sub(running_count), total },
+            _ => ProgressAmount::Accounts { done: total.saturating_sub(count_running(&overview)), total },
         };
 
         progress.update("Backing up", progress_amount);
@@ -391,7 +393,8 @@ async fn start(api: &Connection, scope: &BackupScope, wait: WaitOption) -> Resul
     }
 
     let has_failed = listed_accounts.len() < due_time_by_account.len()
-        || overview.accounts.iter().any(|backup| backup.last_error.is_some() || wait.wait > 0 && is_running(backup));
+        || overview.accounts.iter().any(|backup| backup.last_error.is_some())
+        || wait.wait > 0 && count_running(&overview) > 0;
     let output = Output::new(format_backup_statuses(&overview.accounts, &names), &overview.accounts)
         .with_exit_status(has_failed.into());
     super::damage::fail_if_damaged(api, &ids, output).await
@@ -609,17 +612,24 @@ fn stored_backups_text(stored_backups: &[StoredBackups]) -> String {
         ]
     });
 
-    let text = render_table(
-        ["account", "backup", "cell", "objects", "size", "written", "chain"],
-        rows,
-        "No backups found in the target.",
-    );
+    let headings = ["account", "backup", "cell", "objects", "size", "written", "chain"];
+    let empty_message = "No backups found in the target.";
+    let text = if stored_backups.iter().flat_map(|backups| &backups.points).all(|point| point.cell == standalone_cell())
+    {
+        render_table(without_cell(headings), rows.map(without_cell), empty_message)
+    } else {
+        render_table(headings, rows, empty_message)
+    };
 
     let damage_notes = stored_backups
         .iter()
         .flat_map(|account_backups| &account_backups.damaged_files)
         .map(|damaged_file| format!("{damaged_file}; later backups in the same chain cannot be restored.\n"));
     [text].into_iter().chain(stored_backups.iter().filter_map(purge_note)).chain(damage_notes).collect()
+}
+
+fn without_cell<T>([account, backup, _, objects, size, written, chain]: [T; 7]) -> [T; 6] {
+    [account, backup, objects, size, written, chain]
 }
 
 /// Says how long the backups of a purged account are kept.

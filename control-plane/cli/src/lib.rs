@@ -83,6 +83,7 @@ mod status;
 mod tls;
 mod token;
 mod unsent_writes;
+mod upgrade;
 mod usage;
 mod user;
 pub mod wording;

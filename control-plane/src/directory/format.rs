@@ -55,6 +55,7 @@ pub const V12: u8 = 12;
 /// replacement of hosts, the configuration of hosts, and the standalone cell.
 pub const V13: u8 = 13;
 /// Added declarations, the expiry of backups, the errors of backup jobs and the kinds of reasons, all of them tagged.
+/// Also numbers the requests for backups.
 pub const V14: u8 = 14;
 /// The newest format that this build reads.
 pub const NEWEST: u8 = V14;

@@ -177,7 +177,10 @@ fn add_backups(lines: &mut GoldenLines, account: AccountId) {
         due_at: TIME,
         last_error: text("w"),
     };
-    lines.add("BackupRecord", &BackupRecord { backup, is_stopped: true, is_unusable: false });
+    lines.add(
+        "BackupRecord",
+        &BackupRecord { backup, is_stopped: true, is_unusable: false, requests: Default::default() },
+    );
     lines.add(
         "RestoreRecord",
         &RestoreRecord {

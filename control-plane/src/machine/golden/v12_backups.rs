@@ -15,6 +15,9 @@ fn unusable_backup_and_drill_encodings_match_release() {
     lines.add_command("KeepDrill", BackupCommand::PreserveLastDrill { account });
     let backup =
         AccountBackupStatus { account_id: account, last_backup: None, due_at: Timestamp(300), last_error: None };
-    lines.add("BackupRecord", &BackupRecord { backup, is_stopped: false, is_unusable: true });
+    lines.add(
+        "BackupRecord",
+        &BackupRecord { backup, is_stopped: false, is_unusable: true, requests: Default::default() },
+    );
     lines.assert_matches(include_str!("v12_backups.txt"));
 }

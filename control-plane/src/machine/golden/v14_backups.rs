@@ -6,8 +6,12 @@ use crate::{
         backups::{ExpiringBackups, TargetJob, TargetJobErrors},
         target_claims::{MissedPeriod, TargetClaims, TargetRole},
     },
-    transfers::backups::command::{ClaimChange, TargetJobCommand},
+    transfers::backups::{
+        command::{ClaimChange, TargetJobCommand},
+        record::BackupRecord,
+    },
 };
+use bulkhead_api::{AccountBackupStatus, BackupRequests};
 use bulkhead_model::Timestamp;
 use bulkhead_worker::backups::repository::TargetClaimId;
 
@@ -28,9 +32,15 @@ fn backup_expiry_and_job_error_encodings_match_release() {
         by_location: vec![("t".into(), vec![claim])],
         missed_period: Some(MissedPeriod { since: Timestamp(1), until: Timestamp(2) }),
         is_recovered: false,
+        has_unreadable_revocations: false,
     };
     let announcement = ClaimChange::Announce { location: "t".into(), parent: None, claim };
     lines.add("TargetClaims", &claims);
     lines.add_command("ChangeClaims", TargetJobCommand::ChangeClaims(announcement));
+
+    let account_id = sample_account_id();
+    let backup = AccountBackupStatus { account_id, last_backup: None, due_at: Timestamp(300), last_error: None };
+    let requests = BackupRequests { latest: 3, completed: 2 };
+    lines.add("BackupRecord", &BackupRecord { backup, is_stopped: false, is_unusable: true, requests });
     lines.assert_matches(include_str!("v14_backups.txt"));
 }

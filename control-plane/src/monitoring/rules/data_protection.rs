@@ -68,7 +68,7 @@ pub fn standby_problem(
 /// Reports a backup that has failed, is unusable, or is overdue by more than one backup interval.
 pub fn backup_problem(
     backup_config: &BackupConfig,
-    BackupRecord { backup, is_stopped, is_unusable }: &BackupRecord,
+    BackupRecord { backup, is_stopped, is_unusable, .. }: &BackupRecord,
     now: Timestamp,
 ) -> Option<DetectedProblem> {
     let interval =
@@ -311,7 +311,7 @@ mod tests {
             };
             backup_problem(
                 &backup_config,
-                &BackupRecord { backup, is_stopped: false, is_unusable: false },
+                &BackupRecord { backup, is_stopped: false, is_unusable: false, requests: Default::default() },
                 at.plus(age),
             )
             .is_some()

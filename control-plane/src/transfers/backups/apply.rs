@@ -11,7 +11,7 @@ use crate::{
         apply::backup_expiry,
         change_set::{ApplyResult, ChangeSet},
         command::{CommandResult, Rejection},
-        format::V13,
+        format::{V13, V14},
         keys, read,
         record::{
             backups::{
@@ -24,9 +24,10 @@ use crate::{
     },
     limits::backups::{CLAIMED_TARGETS_MAX, KNOWN_CLAIMS_MAX, RESTORES_MAX},
 };
-use bulkhead_api::{AccountBackupStatus, BackupPoint, RestoreKind, RestoreOutcome};
+use bulkhead_api::{AccountBackupStatus, BackupPoint, BackupRequests, RestoreKind, RestoreOutcome};
 use bulkhead_model::{AccountId, CellId, Timestamp};
 use bulkhead_raft_store::StoreError;
+use std::time::Duration;
 
 pub fn run(changes: &mut ChangeSet<'_>, command: BackupCommand) -> ApplyResult {
     let old_config = read::backups::backup_config(changes.view)?;
@@ -94,8 +95,7 @@ pub fn run(changes: &mut ChangeSet<'_>, command: BackupCommand) -> ApplyResult {
         BackupCommand::MarkBackupUnusable { account } => {
             if let Some(mut record) = super::read::backup(changes.view, account)? {
                 record.is_unusable = true;
-                record.backup.due_at = now;
-                record.backup.last_error = None;
+                request_backup(changes, &mut record);
                 put_backup_record(changes, account, Some(&record));
                 config.revision += 1;
             }
@@ -200,7 +200,9 @@ pub fn change_claims(mut claims: TargetClaims, change: ClaimChange) -> TargetCla
         ClaimChange::BecomeWriter => claims.role = TargetRole::Writer,
         ClaimChange::FinishMissedPeriod(period) => {
             claims.missed_period = claims.missed_period.filter(|current| *current != period);
+            claims.has_unreadable_revocations &= claims.missed_period.is_some();
         }
+        ClaimChange::ReportUnreadableRevocations => claims.has_unreadable_revocations = claims.missed_period.is_some(),
         ClaimChange::Replace(provisional_claims) => claims = provisional_claims,
     }
 
@@ -223,19 +225,35 @@ fn start_backups(
             record_schedule_change_time(changes, keys::BACKUPS_STARTED_KEY);
         }
 
-        let is_unusable = existing.as_ref().is_some_and(|existing| existing.is_unusable);
-        let backup = AccountBackupStatus {
-            account_id,
-            last_backup: existing.and_then(|existing| existing.backup.last_backup),
-            due_at: changes.command_time(),
-            last_error: None,
-        };
+        let mut record = existing.unwrap_or(BackupRecord {
+            backup: AccountBackupStatus { account_id, last_backup: None, due_at: Timestamp(0), last_error: None },
+            is_stopped: false,
+            is_unusable: false,
+            requests: BackupRequests::default(),
+        });
 
-        put_backup_record(changes, account_id, Some(&BackupRecord { backup, is_stopped: false, is_unusable }));
+        record.is_stopped = false;
+        request_backup(changes, &mut record);
+        put_backup_record(changes, account_id, Some(&record));
     }
 
     config.revision += 1;
     Ok(())
+}
+
+/// Makes a backup due now.
+fn request_backup(changes: &ChangeSet<'_>, record: &mut BackupRecord) {
+    let mut due_at = changes.command_time();
+    if changes.format_version >= V14 {
+        // A running backup is identified by its due time, which must change even if the directory's time stands still.
+        if record.is_requested() || record.backup.due_at == due_at {
+            due_at = due_at.max(record.backup.due_at.plus(Duration::from_millis(1)));
+        }
+        record.requests.latest += 1;
+    }
+
+    record.backup.due_at = due_at;
+    record.backup.last_error = None;
 }
 
 fn record_backup_result(
@@ -253,6 +271,9 @@ fn record_backup_result(
         // A successful backup clears `is_unusable`. This is safe because setting the flag also changes `due_at`, so a
         // backup with the expected due time started after the flag was set.
         record.is_unusable &= result.is_err();
+        if result.is_ok() {
+            record.requests.completed = record.requests.latest;
+        }
     }
 
     backup.last_backup = result.ok().or(backup.last_backup.take());

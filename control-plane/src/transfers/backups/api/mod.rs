@@ -72,18 +72,23 @@ async fn progress(State(cx): State<Context>, PathId(id): PathId<AccountId>) -> A
 async fn overview(State(cx): State<Context>) -> ApiResult<BackupOverview> {
     let view = cx.directory.linearizable_view().await?;
     let config = read::backups::backup_config(&view)?;
-    let records = super::read::all_backups(&view)?;
-    let mut accounts: Vec<_> =
-        records.into_iter().filter(|(_, record)| !record.is_stopped).map(|(_, record)| record.backup).collect();
+    let mut records = super::read::all_backups(&view)?;
+    records.retain(|(_, record)| !record.is_stopped);
 
     // Clients take an error as the result of a backup that is due, so do not add one while they may be waiting.
     let checks = read::backups::target_checks(&view)?;
     let due_soon = cx.env.clock.wall_time().plus(TARGET_CHECK_INTERVAL);
-    for backup in accounts.iter_mut().filter(|backup| backup.last_error.is_none() && backup.due_at > due_soon) {
+    let unrequested = records.iter_mut().filter(|(_, record)| !record.is_requested());
+    let backups = unrequested.map(|(_, record)| &mut record.backup);
+    for backup in backups.filter(|backup| backup.last_error.is_none() && backup.due_at > due_soon) {
         if backup.last_backup.as_ref().is_some_and(|last| checks.is_unreadable(backup.account_id, last.at)) {
-            backup.last_error = Some("not backed up: no control plane node can read the latest backup".into());
+            backup.last_error = Some("not backed up: the latest backup cannot be read".into());
         }
     }
+
+    let requests = records.iter().map(|(account, record)| (*account, record.requests));
+    let requests = requests.filter(|(_, requests)| requests.latest > 0).collect();
+    let accounts = records.into_iter().map(|(_, record)| record.backup).collect();
 
     let problems = rules::target_problems(&checks);
     let warnings =
@@ -97,6 +102,7 @@ async fn overview(State(cx): State<Context>) -> ApiResult<BackupOverview> {
         target,
         scopes,
         accounts,
+        requests,
         last_successful_drill,
         read_only_reason: None,
         warnings,
@@ -196,7 +202,12 @@ async fn accounts_in_scope(cx: &Context, scope: &BackupScope) -> Result<Vec<Acco
 /// Starts backups of the accounts in `scope` (one account, one cell or the whole fleet). The response lists only those
 /// accounts.
 async fn start(State(cx): State<Context>, JsonBody(scope): JsonBody<BackupScope>) -> ApiResult<BackupOverview> {
-    target::claim_ownership(&cx, &mut open_repository(&cx).await?).await?;
+    match target::claim_ownership(&cx, &mut open_repository(&cx).await?).await {
+        // Only the leader can judge the claims of a copy. It does so before each backup, and records any failure.
+        Err(BackupError::Unavailable(_)) if !cx.directory.raft_replica().is_leader() => {}
+        result => result?,
+    }
+
     let accounts = accounts_in_scope(&cx, &scope).await?;
     if !matches!(scope, BackupScope::Account(_)) {
         cx.propose(BackupCommand::SetBackupScope { scope, is_enabled: true }).await?;
@@ -205,6 +216,7 @@ async fn start(State(cx): State<Context>, JsonBody(scope): JsonBody<BackupScope>
     start_backups(&cx, &accounts).await?;
     let Json(mut backup_overview) = overview(State(cx)).await?;
     backup_overview.accounts.retain(|backup| accounts.binary_search(&backup.account_id).is_ok());
+    backup_overview.requests.retain(|account, _| accounts.binary_search(account).is_ok());
     Ok(Json(backup_overview))
 }
 

@@ -35,7 +35,10 @@ use bulkhead_worker::{
         repository::{self, BackupError, BackupRepository, backup::BackupSource, writer::AccountInfo},
         task::VerifyChain,
     },
-    limits::backups::{BACKUP_RETRY_PAUSE_MAX, DUE_CHECK_INTERVAL},
+    limits::{
+        backups::{BACKUP_RETRY_PAUSE_MAX, DUE_CHECK_INTERVAL},
+        workers::CLOCK_AHEAD_MAX,
+    },
 };
 use futures::{FutureExt as _, future::BoxFuture};
 use schedule::{BackupMaintenance, DueBackups, due_at};
@@ -196,19 +199,22 @@ async fn back_up(cx: &Context, account: AccountId) -> Result<(), BackupError> {
         cx.env.clock.sleep_coarse(RECONCILE_INTERVAL).await;
     }
 
+    // The directory's time may be a little ahead of this node's. Do not date the backup before its request then.
+    let is_slightly_ahead = (started_at..=started_at.plus(CLOCK_AHEAD_MAX)).contains(&record.backup.due_at);
+    let read_at = if is_slightly_ahead { record.backup.due_at } else { started_at };
+
     let interval = Duration::from_secs(u64::from(target.interval_hours) * 3_600);
     let source = BackupSource {
         cell_client,
         needs_full_backup: record.is_unusable,
         due_at: record.backup.due_at,
         last_recorded_chain: record.backup.last_backup.map(|last| last.chain),
-        read_at: started_at,
+        read_at,
         progress: cx.running_backups.start(account),
     };
 
     let regions = read::allowed_regions(&cx.directory.local_view(), &account_record, cx.provisioner.default_region())?;
-    let account_info =
-        AccountInfo { name: account_record.display_name, epoch: account_record.epoch, regions, read_at: started_at };
+    let account_info = AccountInfo { name: account_record.display_name, epoch: account_record.epoch, regions, read_at };
     let result = tokio::select! {
         biased;
         // Abandon the backup if it becomes obsolete. The backup stays due, so the next call of this function removes or
@@ -279,7 +285,7 @@ async fn run_backup(
     // A snapshot from the middle of the backup knows the first claim, and a copy may have started in the meantime.
     target::claim_for_new_files(cx, &mut repository).await?;
     let settings = crate::settings::read::values_for_backups(&cx.directory.local_view())?;
-    repository.save_settings(&settings).boxed().await?;
+    repository.save_settings(&settings, backup_point.at).boxed().await?;
 
     // Import the restrictions that are stored in the target, because after a recovery it may be the only place that
     // still records a revocation.

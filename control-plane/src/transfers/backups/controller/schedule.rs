@@ -24,7 +24,8 @@ use bulkhead_worker::{
 use std::{collections::BTreeSet, time::Duration};
 
 /// Returns when the account's next backup is due. An account whose backups are stopped is due at once, so that the
-/// controller deletes its backup record. So is one that was last backed up or scheduled by a clock that was ahead.
+/// controller deletes its backup record. So is one that was last backed up or scheduled by a clock that was ahead,
+/// and one whose backup was requested.
 pub(super) fn due_at(config: &BackupConfig, record: &BackupRecord, now: Timestamp) -> Timestamp {
     let BackupRecord { backup, is_stopped, .. } = record;
     let is_in_old_target =
@@ -34,7 +35,7 @@ pub(super) fn due_at(config: &BackupConfig, record: &BackupRecord, now: Timestam
     let is_beyond_interval = config.target.as_ref().is_some_and(|target| {
         is_far_ahead(backup.due_at, now.plus(Duration::from_hours(target.interval_hours.into())))
     });
-    if *is_stopped || must_repeat || is_beyond_interval { Timestamp(0) } else { backup.due_at }
+    if *is_stopped || record.is_requested() || must_repeat || is_beyond_interval { Timestamp(0) } else { backup.due_at }
 }
 
 /// The backups of all accounts, by due time.
@@ -276,6 +277,45 @@ mod tests {
         assert_eq!(accounts_without_backup_record(BackupScope::All), [first]);
         let second = fixture.create_account("bob").await;
         assert_eq!(accounts_without_backup_record(BackupScope::All), [second]);
+    }
+
+    #[tokio::test]
+    async fn request_is_due_and_needs_its_own_backup_while_the_directory_is_ahead() {
+        let fixture = ControlPlaneFixture::start().await;
+        assert!(fixture.cx.directory.wait_for_gate(crate::upgrade::TIME_CORRECTION).await);
+        let now = fixture.cx.env.clock.wall_time();
+        fixture.advance_clock(Duration::from_hours(3));
+        let account = fixture.create_account("ada").await;
+        fixture.cx.env.clock.set_manual_time(now);
+
+        let record =
+            || backups::read::backup(&fixture.cx.directory.local_view(), account).expect("readable").expect("started");
+        let mut due_times = Vec::new();
+        for _ in 0..3 {
+            fixture.propose(BackupCommand::StartBackups { accounts: vec![account] }).await;
+            due_times.push(record().backup.due_at);
+        }
+
+        let cell = "c1".parse().expect("a valid name");
+        let point = BackupPoint {
+            at: now,
+            chain: "1".into(),
+            last_index_number: 0,
+            cell,
+            objects: 0,
+            bytes: 0,
+            written_bytes: 0,
+        };
+        let next_due_at = now.plus(days(1));
+        for expected_due_at in due_times {
+            assert_eq!(record().requests.completed, 0);
+            assert!(due_at(&BackupConfig::default(), &record(), now) <= now);
+            let result = Ok(point.clone());
+            fixture.propose(BackupCommand::RecordBackupResult { account, expected_due_at, result, next_due_at }).await;
+        }
+
+        assert_eq!(record().requests.completed, 3);
+        assert_eq!(due_at(&BackupConfig::default(), &record(), now), next_due_at);
     }
 
     #[tokio::test]

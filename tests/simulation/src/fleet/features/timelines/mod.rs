@@ -14,7 +14,6 @@ mod tenants;
 use super::{Action, Actor, Feature, Invariant, revocations::GrantedAccess};
 use crate::{
     fleet::{
-        history::MINUTE_MS,
         run::{Fleet, patience_ms},
         sites::Site,
         steps::Step,
@@ -179,8 +178,7 @@ impl Timeline<'_> {
 
     /// Retries `attempt`, and reports its last error as a violation of `invariant`.
     async fn eventually<T>(&self, invariant: Invariant, attempt: impl AsyncFn() -> Result<T, String>) -> Checked<T> {
-        // The leader compares with the target once a minute, and the trusted time is saved as often.
-        let result = self.fleet.retry_for(patience_ms() + MINUTE_MS, attempt).await;
+        let result = self.fleet.retry_for(patience_ms(), attempt).await;
         result.map_err(|reason| {
             self.fleet.require(false, invariant, || reason);
             Broken

@@ -3,7 +3,6 @@
 use super::{Checked, Timeline, model::Backup};
 use crate::fleet::{
     features::{Invariant, revocations},
-    history::CLOCK_SKEW_MS,
     operator::CommandResult,
     steps::ACCOUNT_COUNT,
 };
@@ -62,9 +61,6 @@ impl Timeline<'_> {
 
     /// Backs up an account, and returns whether it could. It cannot only if `health` reports an older copy.
     pub(super) async fn back_up_unless_older_copy(&mut self, account: usize) -> Checked<bool> {
-        // Only the clocks tell a backup that is just finishing from the requested one.
-        self.fleet.sleep_ms(2 * CLOCK_SKEW_MS).await;
-
         let attempt = async || {
             let result = self.run_backup_command(account).await;
             if result.is_success() {
