@@ -4,6 +4,7 @@ import os
 import shutil
 import signal
 import tempfile
+import time
 from pathlib import Path
 
 import pytest
@@ -51,6 +52,10 @@ def wait_for_health(server, backups, asks_for_file):
         return backups in health and ("recovery-file save" in health) == asks_for_file
 
     wait(f"{backups} in the health report", matches)
+
+
+def keys_in(account):
+    return {item["Key"] for item in account.s3.list_objects_v2(Bucket="data")["Contents"]}
 
 
 def files_in(directory):
@@ -112,17 +117,41 @@ def test_lost_server_is_restored_with_one_command(original):
     new.run("backup", "start", "--all")
 
 
-def test_restore_does_not_recreate_a_declared_account_that_was_purged(original):
+def test_restore_to_an_earlier_time_keeps_later_purges_and_backups(original):
+    root = original.root()
     team = original.json("account", "show", "team")["account_id"]
     original.run("recovery-file", "save", original.recovery_file)
+    before_copy = int(time.time())
+    at = time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime(before_copy))
+    original.stop()
+    wait("the next second", lambda: time.time() >= before_copy + 1)
+
+    # To the target, this is the same as a test copy that the original never notices.
+    original.start("--file", original.fleet_file)
+    root.on(original).fill("data", 1, prefix="test")
+    original.run("setting", "set", "cell.webhook-hosts", "test.example.org", "--bake-seconds", 0)
+    original.run("backup", "start", root.id)
     original.run("account", "delete", team, "--purge", "--now", "--yes")
     wait("the record of the purge", lambda: any(Path(original.backups, team, "history").glob("purged.*")))
     original.stop()
 
     new = another(original)
-    new.start("--file", original.fleet_file, "--restore", original.recovery_file)
+    restore = ("--file", original.fleet_file, "--restore", original.recovery_file)
+    assert "has no backup up to" in new.refuses_to_start(*restore, "--at", "2020-01-01")
+    new.start(*restore, "--at", at)
     assert [account["display_name"] for account in new.json("account", "list")] == ["root"]
     wait("the difference", lambda: "account team does not exist" in reported(new))
+    assert keys_in(root.on(new)) == original.bodies.keys()
+    assert WEBHOOK_HOST in new.run("setting", "show", "cell.webhook-hosts").stdout
+    bodies = original.bodies | root.on(new).fill("data", 1, prefix="later")
+    new.run("backup", "start", "--all")
+    wait("the kept backup", lambda: "backup of" in new.run("account", "timers", root.id).output)
+    new.stop()
+
+    second = another(original)
+    second.start(*restore)
+    assert keys_in(root.on(second)) == bodies.keys()
+    assert WEBHOOK_HOST in second.run("setting", "show", "cell.webhook-hosts").stdout
 
 
 def test_recovered_server_keeps_its_target_and_asks_for_the_unsaved_key(original):
@@ -141,6 +170,9 @@ def test_rehearsal_changes_nothing_in_the_target(original):
     root = original.root()
     original.run("recovery-file", "save", original.recovery_file)
     original.stop()
+    original.start("--file", original.fleet_file)
+    original.run("backup", "start", "--all")
+    original.stop()
     before = files_in(original.backups)
     options = ("--file", original.fleet_file, "--restore", original.recovery_file, "--rehearse")
     assert "not that of a rehearsal" in original.refuses_to_start(*options)
@@ -148,6 +180,7 @@ def test_rehearsal_changes_nothing_in_the_target(original):
     rehearsal = another(original)
     rehearsal.start(*options)
     root.on(rehearsal).assert_holds("data", original.bodies)
+    assert "If that was a test copy" in rehearsal.logs()
     rehearsal.fails("backup", "start", "--all")
     rehearsal.stop()
 

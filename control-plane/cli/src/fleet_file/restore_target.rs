@@ -17,11 +17,13 @@ use crate::{
     backup_selection::list_stored_backups,
     declarations::Declaration,
     endpoints::{self, host_config::SetHostConfig},
+    output::format_time,
     recovery_file::{self, SavedTarget},
     server_code::{BackupError, BackupRepository, SavedSettings},
 };
 use bulkhead_api::BackupTarget;
 use bulkhead_hosting::{files::write_atomically, host_config::HostConfig, process::path_to_string};
+use bulkhead_model::Timestamp;
 use bulkhead_service::Env;
 use std::path::Path;
 use tempfile::TempDir;
@@ -31,6 +33,8 @@ pub struct RestoreTarget {
     candidate: Candidate,
     pub key: String,
     pub settings: Result<SavedSettings, BackupError>,
+    /// See [`BackupRepository::start_times`].
+    pub start_times: Vec<Timestamp>,
     /// False if the fleet file selects the accounts to back up.
     pub backs_up_all_accounts: bool,
 }
@@ -43,8 +47,8 @@ struct Candidate {
 }
 
 impl RestoreTarget {
-    /// Opens the target from this machine, and writes nothing to it.
-    pub async fn find(keys_file: &Path, fleet_file: Option<&Path>) -> Result<Self, CliError> {
+    /// Opens the target from this machine, and writes nothing to it. `at` selects earlier backups.
+    pub async fn find(keys_file: &Path, fleet_file: Option<&Path>, at: Option<Timestamp>) -> Result<Self, CliError> {
         let name = keys_file.display().to_string();
         let saved = recovery_file::read_for_restore(keys_file)?;
         let (source, declared) = match fleet_file.map(Source::read).transpose()? {
@@ -82,8 +86,18 @@ impl RestoreTarget {
                 Ok(repository)
                     if repository.has_newest_keys().await.map_err(|error| cannot_read(location, &error))? =>
                 {
-                    let settings = repository.load_settings().await;
-                    return Ok(Self { candidate, key, settings, backs_up_all_accounts });
+                    if let Some(at) = at
+                        && !repository.has_backup_until(at).await.map_err(|error| cannot_read(location, &error))?
+                    {
+                        return Err(CliError::Failed(format!(
+                            "{location} has no backup up to {}, so nothing was restored. Choose a later time with --at",
+                            format_time(at)
+                        )));
+                    }
+
+                    let settings = repository.load_settings(at).await;
+                    let start_times = repository.start_times().await.map_err(|error| cannot_read(location, &error))?;
+                    return Ok(Self { candidate, key, settings, start_times, backs_up_all_accounts });
                 }
                 Ok(_) => "the backup key has been rotated since the file was saved".to_owned(),
                 Err(BackupError::Refused(text)) => text.replace(&key_file, "the file"),

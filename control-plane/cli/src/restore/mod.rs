@@ -18,9 +18,9 @@ use crate::{
     server_code::{BackupError, SavedSettings},
     setting,
 };
-use bulkhead_api::{BackupScope, SetSetting, SettingTarget};
+use bulkhead_api::{BackupScope, SetSetting, SettingTarget, periods::parse_time};
 use bulkhead_hosting::host_dir::{self, HostDir};
-use bulkhead_model::api::declarations::ItemUpdates;
+use bulkhead_model::{Timestamp, api::declarations::ItemUpdates};
 use clap::Args;
 use serde::{Deserialize, Serialize};
 use std::path::{Path, PathBuf};
@@ -35,7 +35,10 @@ pub struct RestoreOptions {
     /// Recovery file, or backup key, with which to restore all accounts first. Has no effect once that is done.
     #[arg(long = "restore", env = "BULKHEAD_RESTORE", value_name = "FILE")]
     keys_file: Option<PathBuf>,
-    /// With --restore: only test the restore, and change nothing in production.
+    /// With --restore: use the backups up to this time.
+    #[arg(long, env = "BULKHEAD_RESTORE_AT", value_name = "TIME", value_parser = |text: &str| parse_time("--at", text))]
+    at: Option<Timestamp>,
+    /// With --restore: only test, and leave production unchanged.
     #[arg(long, env = "BULKHEAD_REHEARSE")]
     rehearse: bool,
     /// With --restore: skip damaged backups and restore the rest.
@@ -47,6 +50,7 @@ pub struct RestoreOptions {
 struct RestoreState {
     is_rehearsal: bool,
     is_finished: bool,
+    at: Option<Timestamp>,
 }
 
 impl RestoreState {
@@ -79,17 +83,22 @@ impl RestoreOptions {
     fn conflict(&self, state: Option<RestoreState>, is_new: bool) -> Option<&'static str> {
         let is_requested = self.keys_file.is_some();
         match state {
-            None if !is_requested && (self.rehearse || self.skip_damaged) => {
-                Some("--rehearse and --skip-damaged require --restore")
+            None if !is_requested && (self.at.is_some() || self.rehearse || self.skip_damaged) => {
+                Some("--at, --rehearse and --skip-damaged require --restore")
             }
             None | Some(RestoreState { is_rehearsal: false, .. }) if self.rehearse && (state.is_some() || !is_new) => {
                 Some("this directory is in use, and is not that of a rehearsal; choose an empty one")
             }
-            Some(RestoreState { is_finished: false, is_rehearsal: true }) if !is_requested || !self.rehearse => Some(
-                "a rehearsal has not finished; continue it with --restore and --rehearse, or choose an empty directory",
-            ),
+            Some(RestoreState { is_finished: false, is_rehearsal: true, .. }) if !is_requested || !self.rehearse => {
+                Some(
+                    "a rehearsal has not finished; continue it with --restore and --rehearse, or choose an empty directory",
+                )
+            }
             Some(RestoreState { is_finished: false, .. }) if !is_requested => {
                 Some("a restore has not finished; run the command with --restore again to continue it")
+            }
+            Some(RestoreState { is_finished, at, .. }) if at != self.at && (self.at.is_some() || !is_finished) => {
+                Some("the restore into this directory was begun with a different --at; choose an empty directory")
             }
             Some(_) | None => None,
         }
@@ -129,12 +138,12 @@ impl RestoreOptions {
     /// # Errors
     /// See [`Self::check`].
     pub fn record(&self, host_dir: &HostDir, is_finished: bool) -> Result<(), CliError> {
-        RestoreState { is_rehearsal: self.rehearse, is_finished }.save(host_dir)
+        RestoreState { is_rehearsal: self.rehearse, is_finished, at: self.at }.save(host_dir)
     }
 
     async fn find_target(&self, fleet_file: Option<&Path>) -> Result<RestoreTarget, CliError> {
         let keys_file = self.keys_file.as_deref().ok_or_else(|| CliError::Failed("--restore is missing".into()))?;
-        Box::pin(RestoreTarget::find(keys_file, fleet_file)).await
+        Box::pin(RestoreTarget::find(keys_file, fleet_file, self.at)).await
     }
 
     /// Restores the settings and all accounts, and returns a summary. The caller then applies the fleet file.
@@ -172,7 +181,7 @@ impl RestoreOptions {
             }
         }
 
-        summary += &Box::pin(accounts::restore_all(api, self.skip_damaged)).await?;
+        summary += &Box::pin(accounts::restore_all(api, self, &target.start_times)).await?;
         if let Some(file) = fleet_file {
             Box::pin(restore_target::record_earlier_accounts(api, file)).await?;
         }
@@ -220,10 +229,11 @@ mod tests {
     fn unfinished_restore_is_not_served_and_production_is_never_a_rehearsal() {
         let options = |restores: bool, rehearse| RestoreOptions {
             keys_file: restores.then(|| "recovery.toml".into()),
+            at: None,
             rehearse,
             skip_damaged: false,
         };
-        let state = |is_rehearsal, is_finished| Some(RestoreState { is_rehearsal, is_finished });
+        let state = |is_rehearsal, is_finished| Some(RestoreState { is_rehearsal, is_finished, at: None });
 
         // The columns are no option, --restore, and --restore with --rehearse.
         for (state, is_new, expected) in [
@@ -238,5 +248,13 @@ mod tests {
             assert_eq!(choices.map(|options| options.conflict(state, is_new).is_none()), expected, "{state:?}");
         }
         assert!(options(false, true).conflict(None, true).is_some());
+
+        // A restore keeps its time, which can be omitted once it has finished.
+        for (is_finished, expected) in [(false, [false, true, false]), (true, [true, true, false])] {
+            let state = Some(RestoreState { is_rehearsal: false, is_finished, at: Some(Timestamp(1)) });
+            let choices =
+                [None, Some(1), Some(2)].map(|at| RestoreOptions { at: at.map(Timestamp), ..options(true, false) });
+            assert_eq!(choices.map(|options| options.conflict(state, false).is_none()), expected, "{state:?}");
+        }
     }
 }

@@ -93,6 +93,16 @@ impl BackupRepository {
         Ok(starts.into_iter().find(|&(parent, start)| is_known(parent) && !is_known(start)).map(|(_, start)| start))
     }
 
+    /// Returns when the latest processes that wrote to the target were started. Any of them may have been a test copy.
+    ///
+    /// # Errors
+    /// Fails if the target cannot be read.
+    pub async fn start_times(&self) -> Result<Vec<Timestamp>, BackupError> {
+        let Some(newest) = self.owner_numbers().await?.pop() else { return Ok(Vec::new()) };
+        let starts = self.read_owner(newest).await?.into_iter().flat_map(|record| record.starts);
+        Ok(starts.map(|(_, start)| start.at).collect())
+    }
+
     /// Adds a claim, under which this repository then writes. Returns `false` if another claim was added first.
     ///
     /// # Errors

@@ -2,7 +2,7 @@
 
 use super::{BackupError, BackupRepository, store::TargetStore};
 use bulkhead_api::BackupTarget;
-use bulkhead_model::AccountId;
+use bulkhead_model::{AccountId, Timestamp};
 use bulkhead_service::Env;
 
 impl BackupRepository {
@@ -13,6 +13,20 @@ impl BackupRepository {
     pub async fn has_accounts(target: &BackupTarget, env: &Env) -> Result<bool, BackupError> {
         let names = TargetStore::open(target, env).await?.list("").await?;
         Ok(names.iter().any(|name| name.parse::<AccountId>().is_ok()))
+    }
+
+    /// Returns whether any account has a readable backup up to the second `until`.
+    ///
+    /// # Errors
+    /// Fails if the target cannot be read.
+    pub async fn has_backup_until(&self, until: Timestamp) -> Result<bool, BackupError> {
+        for account in self.list_accounts().await? {
+            let points = self.list_backups(account, Vec::new()).await?.backups.points;
+            if points.iter().any(|point| point.at.unix_seconds() <= until.unix_seconds()) {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 
     /// Returns whether the key file has the key of every account's newest chain. It lacks one if it was saved before a

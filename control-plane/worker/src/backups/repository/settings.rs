@@ -1,7 +1,7 @@
 //! Stores the fleet's settings next to its backups, because accounts depend on some of them.
 
 use super::{BackupError, BackupRepository, chain::damaged_error};
-use bulkhead_model::settings::SettingValue;
+use bulkhead_model::{Timestamp, settings::SettingValue};
 use bulkhead_service::cipher::RecordCipher;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -16,6 +16,9 @@ struct SettingsFile {
     settings: SavedSettings,
     /// The number of the [claim](super::claims) under which the file was written.
     claim: Option<u32>,
+    /// The time of the backup that added the file.
+    #[serde(default)]
+    at: Timestamp,
 }
 
 fn settings_file(number: u32) -> String {
@@ -23,11 +26,11 @@ fn settings_file(number: u32) -> String {
 }
 
 impl BackupRepository {
-    /// Adds a file with these settings, unless they are the latest in the target.
+    /// Adds a file with the settings of the backup taken at `at`, unless they are the latest in the target.
     ///
     /// # Errors
     /// Fails if the target cannot be read or written.
-    pub async fn save_settings(&self, settings: &SavedSettings) -> Result<(), BackupError> {
+    pub async fn save_settings(&self, settings: &SavedSettings, at: Timestamp) -> Result<(), BackupError> {
         let last_number = self.last_settings_number().await?;
         let last_file = self.read_settings(last_number).await?.filter(|file| file.settings == *settings);
         if let Some(last_file) = last_file
@@ -37,8 +40,8 @@ impl BackupRepository {
         }
 
         let file = settings_file(last_number.map_or(0, |number| number.saturating_add(1)));
-        let plaintext =
-            serde_json::to_vec(&SettingsFile { settings: settings.clone(), claim: self.claim }).expect("plain data");
+        let plaintext = serde_json::to_vec(&SettingsFile { settings: settings.clone(), claim: self.claim, at })
+            .expect("plain data");
         let cipher = RecordCipher::new(&self.keys.all_file_keys(SETTINGS_PREFIX)[0]);
         let ciphertext = cipher.encrypt(&self.env.rng, &file, &plaintext);
 
@@ -49,16 +52,17 @@ impl BackupRepository {
         }
     }
 
-    /// Returns the settings at the time of the latest backup.
+    /// Returns the settings of the latest backup, or of the latest one up to the second `until`.
     ///
     /// # Errors
     /// Fails if the target cannot be read, or if the latest file is damaged.
-    pub async fn load_settings(&self) -> Result<SavedSettings, BackupError> {
+    pub async fn load_settings(&self, until: Option<Timestamp>) -> Result<SavedSettings, BackupError> {
         let mut number = self.last_settings_number().await?;
         loop {
             let file = self.read_settings(number).await?;
             let file = file.ok_or_else(|| damaged_error(&settings_file(number.unwrap_or(0))))?;
-            if !self.is_disowned(file.claim).await? {
+            let is_selected = until.is_none_or(|until| file.at.unix_seconds() <= until.unix_seconds());
+            if is_selected && !self.is_disowned(file.claim).await? {
                 return Ok(file.settings);
             }
             number = number.and_then(|number| number.checked_sub(1));

@@ -113,18 +113,19 @@ async fn readers_ignore_everything_that_a_disowned_copy_wrote() {
     restrictions.impose(Restriction::Suspension, Timestamp(1));
     copy.update_restrictions(account(), &restrictions, false).await.expect("saved");
     let setting = SettingValue::for_all_accounts(Value::from("test"));
-    copy.save_settings(&[("name".to_owned(), setting)].into()).await.expect("saved");
+    copy.save_settings(&[("name".to_owned(), setting)].into(), Timestamp(1)).await.expect("saved");
     let purge = [HistoryEvent::Purged(fixture.env.clock.wall_time())];
     copy.record_events(account(), &purge).await.expect("recorded");
     assert_eq!(copy.load_restrictions(account(), false).await, Ok(restrictions));
     assert!(copy.stored_backups().await.purged);
+    assert_eq!(copy.start_times().await, Ok(vec![Timestamp(1)]));
 
     add_claim(&mut original, ClaimKind::Disown(first_claim)).await;
     let reader = BackupRepository::open(fixture.target.clone(), &fixture.env).await.expect("opened");
     let stored = reader.stored_backups().await;
     assert_eq!((stored.points, stored.purged), (vec![real_backup.clone()], false));
     assert_eq!(reader.load_restrictions(account(), false).await, Ok(Restrictions::default()));
-    assert!(reader.load_settings().await.expect("readable").is_empty());
+    assert!(reader.load_settings(None).await.expect("readable").is_empty());
     assert!(is_not_owner_error(copy.remove_account(account()).await));
 
     let next_backup = fixture.put_and_back_up(&original, "later").await.expect("backed up");
