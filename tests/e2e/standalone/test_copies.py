@@ -1,6 +1,7 @@
 """A standalone server that returns to a snapshot, or that runs beside a copy of itself."""
 
 import json
+import os
 import shutil
 import subprocess
 import sys
@@ -52,6 +53,8 @@ def test_server_that_returns_to_a_snapshot_is_a_recovery(server):
     user = create_user(account, "user", policy(allow()))
     server.backup_target()
     back_up(server, account, "old", b"old")
+    rotated = server.account("rotated")
+    rotated_user = create_user(rotated, "user", policy(allow()))
     snapshot = stopped_copy(server)
 
     server.start()
@@ -61,7 +64,16 @@ def test_server_that_returns_to_a_snapshot_is_a_recovery(server):
     back_up(server, account, "abandoned", b"abandoned")
     later = server.account("later")
     server.run("backup", "start", later.id)
+
+    # One account's revocation is written with a key that the snapshot lacks.
+    key_file = Path(server.backup_key)
+    old_key = key_file.read_text()
+    new_keys = f"{os.urandom(32).hex()}\n{old_key}"
+    key_file.write_text(new_keys)
+    rotated.client("iam").delete_access_key(UserName="user", AccessKeyId=rotated_user.key["access_key_id"])
+    server.run("backup", "start", rotated.id)
     assert server.stop() == 0
+    key_file.write_text(old_key)
     target_files = files(server.backups)
 
     snapshot.start()
@@ -69,6 +81,15 @@ def test_server_that_returns_to_a_snapshot_is_a_recovery(server):
     assert "expiry" in snapshot.run("account", "timers", account.id).output
     assert problems(snapshot).keys() & {OLDER_COPY, "operation-stuck"} == {OLDER_COPY}
     assert "backup take-over" in snapshot.fails("backup", "start", account.id)
+
+    assert outcome(rotated_user.on(snapshot).s3.list_buckets) != OK
+    assert "recovery-file unpack" in snapshot.run("health", check=False).stdout
+    assert "has been rotated" in snapshot.fails("backup", "take-over", "--yes")
+    key_file.write_text(new_keys)
+    snapshot.run("backup", "target", server.backups, "--key-file", key_file, "--drill-days", 0)
+    wait("the revocations", lambda: "recovery-file unpack" not in snapshot.run("health", check=False).stdout)
+    wait("the resumed account", lambda: outcome(rotated.on(snapshot).s3.list_buckets) == OK)
+    assert outcome(rotated_user.on(snapshot).s3.list_buckets) == "InvalidAccessKeyId"
 
     snapshot.run("backup", "detach")
     assert OLDER_COPY not in problems(snapshot)

@@ -37,6 +37,9 @@ pub struct TargetClaims {
     pub missed_period: Option<MissedPeriod>,
     /// Whether the directory has been recovered since its last claim, and may therefore have forgotten later ones.
     pub is_recovered: bool,
+    /// Whether `missed_period` waits for revocations that cannot be decrypted.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_unreadable_revocations: bool,
 }
 
 impl TargetClaims {

@@ -140,8 +140,8 @@ fn build_health_report(cx: &Context) -> Result<HealthReport, DirectoryError> {
         &detected_problems.iter().filter_map(rules::down_cell).collect(),
     );
     rules::suggest_failover(&mut detected_problems, &failover_candidates);
-    let role = cx.target_claims.local_claims(&cx.directory)?.role;
-    let backup_summary = rules::older_copy::report(role, &mut detected_problems, backup_summary);
+    let claims = cx.target_claims.local_claims(&cx.directory)?;
+    let backup_summary = rules::older_copy::report(&claims, &mut detected_problems, backup_summary);
 
     let node_count: usize = running_cells.iter().map(|(_, record)| record.nodes.len()).sum();
     let router_count = cx

@@ -13,13 +13,18 @@ use crate::{
     context::target_claims::TargetClaimState,
     directory::{
         command::{Command, RecoveryStep},
-        record::target_claims::{TargetClaims, TargetRole},
+        read,
+        record::target_claims::{MissedPeriod, TargetClaims, TargetRole},
     },
     limits::backups::{KNOWN_CLAIMS_MAX, PAUSE_TOLERANCE},
-    machine::tests::account_id,
+    machine::tests::{account_id, key_id},
     testing::ControlPlaneFixture,
 };
-use bulkhead_model::{ClaimId, Timestamp};
+use bulkhead_model::{
+    ClaimId, Timestamp,
+    api::control_plane::AccountState,
+    restrictions::{Restriction, Restrictions},
+};
 use bulkhead_worker::{
     backups::repository::{BackupError, BackupRepository, ClaimKind, TargetClaim, TargetClaimId},
     limits::backups::CLAIMS_KEPT,
@@ -157,6 +162,43 @@ async fn recovered_directory_takes_the_target_back_unless_it_may_be_a_copy_of_a_
             copies.claim(Purpose::Start).await.expect("the original");
             assert_eq!(copies.newest().await.kind, ClaimKind::Recovery);
         }
+    }
+}
+
+#[tokio::test]
+async fn account_is_suspended_while_its_revocations_are_unreadable() {
+    use AccountState::{Active, Suspended};
+
+    for (revocation, is_resumed_by_hand, expected) in [
+        (Restriction::DeletedKey(key_id(9)), false, [Suspended, Active]),
+        (Restriction::Suspension, false, [Suspended, Suspended]),
+        (Restriction::DeletedKey(key_id(9)), true, [Active, Active]),
+    ] {
+        let (fleet, repository) = Box::pin(fixture_with_backup_target()).await;
+        let account = account_id(0);
+        fleet.propose(Command::ActivateAccount { account, key: key_id(0) }).await;
+        let until = fleet.cx.env.clock.wall_time();
+        let catch_up = async || {
+            let period = Some(MissedPeriod { since: until, until });
+            Box::pin(older_copy::catch_up(&fleet.cx, &repository, account, period)).await.expect("reachable")
+        };
+        let state =
+            || read::account(&fleet.cx.directory.local_view(), account).expect("readable").expect("exists").state;
+
+        let chain = Path::new(&repository.target.location).join(format!("{account}/1-a"));
+        fs::create_dir_all(&chain).expect("writable");
+        fs::write(chain.join("00000000.restrictions"), "damaged").expect("writable");
+
+        assert_eq!((catch_up().await, state()), (false, Suspended));
+        if is_resumed_by_hand {
+            fleet.propose(Command::SetAccountState { account, to: Active }).await;
+        }
+        assert_eq!((catch_up().await, state()), (false, expected[0]));
+
+        let mut restrictions = Restrictions::default();
+        restrictions.impose(revocation, Timestamp(1));
+        repository.save_restrictions(account, "1-a", &restrictions).await.expect("saved");
+        assert_eq!((catch_up().await, state()), (true, expected[1]));
     }
 }
 

@@ -140,6 +140,8 @@ pub enum ClaimChange {
     FinishMissedPeriod(MissedPeriod),
     /// Takes over the provisional claims of an unfinished upgrade.
     Replace(TargetClaims),
+    /// Applies until the missed period is finished.
+    ReportUnreadableRevocations,
 }
 
 impl DirectoryCommand for TargetJobCommand {

@@ -36,6 +36,8 @@ struct Recovery {
     period: MissedPeriod,
     to_pause: BTreeSet<AccountId>,
     to_catch_up: BTreeSet<AccountId>,
+    /// Their revocations cannot be read. They are tried again with the next comparison.
+    unreadable: BTreeSet<AccountId>,
 }
 
 impl ClaimController {
@@ -49,6 +51,10 @@ impl ClaimController {
         let now = cx.env.clock.now();
         if self.next_comparison.is_some_and(|(compared, due_at)| compared == changed_at && now < due_at) {
             return Ok(());
+        }
+
+        if let Some(recovery) = &mut self.recovery {
+            recovery.to_catch_up.append(&mut recovery.unreadable);
         }
 
         let comparison = async {
@@ -79,7 +85,7 @@ impl ClaimController {
             Some(recovery) => recovery,
             None => {
                 let accounts = BTreeSet::from_iter(older_copy::settled_accounts(cx)?);
-                Recovery { period, to_pause: accounts.clone(), to_catch_up: accounts }
+                Recovery { period, to_pause: accounts.clone(), to_catch_up: accounts, unreadable: BTreeSet::new() }
             }
         };
         let recovery = self.recovery.insert(recovery);
@@ -94,23 +100,30 @@ impl ClaimController {
             result = result.and(account_result);
         }
 
-        if let Some(target) = target {
+        if let Some(target) = target.filter(|_| !recovery.to_catch_up.is_empty()) {
             let repository = BackupRepository::open(target, &cx.env).await?;
             for account in &recovery.to_catch_up - &recovery.to_pause {
-                let mut account_result = older_copy::catch_up(cx, &repository, account).boxed().await;
+                let mut account_result = older_copy::catch_up(cx, &repository, account, Some(period)).boxed().await;
                 if account_result.is_ok() {
-                    account_result = older_copy::send_to_cell(cx, account).await;
+                    account_result = older_copy::send_to_cell(cx, account).await.and(account_result);
                 }
-                if account_result.is_ok() {
+                if let Ok(is_readable) = account_result {
                     recovery.to_catch_up.remove(&account);
+                    recovery.unreadable.extend((!is_readable).then_some(account));
                     cx.target_claims.record_start_progress(&cx.env.clock);
                 }
-                result = result.and(account_result);
+                result = result.and(account_result.map(drop));
             }
         }
 
-        result?;
-        claims::record(cx, ClaimChange::FinishMissedPeriod(period)).await
+        if recovery.unreadable.is_empty() {
+            result?;
+            return claims::record(cx, ClaimChange::FinishMissedPeriod(period)).await;
+        }
+        if !claims.has_unreadable_revocations {
+            claims::record(cx, ClaimChange::ReportUnreadableRevocations).await?;
+        }
+        result
     }
 }
 

@@ -9,8 +9,9 @@ use crate::{
     accounts::plan::restrictions,
     context::{Context, target_claims::is_in_directory},
     directory::{
+        command::Command,
         read,
-        record::target_claims::{MissedPeriod, TargetRole},
+        record::target_claims::{MissedPeriod, TargetClaims, TargetRole},
     },
     transfers::{
         backups::{
@@ -22,6 +23,7 @@ use crate::{
 };
 use bulkhead_model::{
     AccountId,
+    api::control_plane::AccountState,
     restrictions::{Restriction, Restrictions},
 };
 use bulkhead_raft_store::StoreError;
@@ -57,8 +59,21 @@ pub async fn pause(cx: &Context, account: AccountId, period: MissedPeriod) -> Re
 }
 
 /// Applies the revocations that the target has, and keeps the account's backups if one is newer than the recorded one.
-pub async fn catch_up(cx: &Context, repository: &BackupRepository, account: AccountId) -> Result<(), BackupError> {
+/// Returns whether the latest revocations could be read.
+pub async fn catch_up(
+    cx: &Context,
+    repository: &BackupRepository,
+    account: AccountId,
+    period: Option<MissedPeriod>,
+) -> Result<bool, BackupError> {
+    let latest_restrictions = match repository.load_restrictions(account, false).boxed().await {
+        Err(BackupError::Refused(_)) => None,
+        result => Some(result?),
+    };
     target::import_restrictions(cx, repository, account).boxed().await?;
+    if let Some(period) = period {
+        suspend_while_unreadable(cx, account, period, latest_restrictions.as_ref()).boxed().await?;
+    }
 
     let LastBackup { newest_readable, unreadable_backup } = repository.last_backup(account).await?;
     let view = cx.directory.linearizable_view().await?;
@@ -72,6 +87,41 @@ pub async fn catch_up(cx: &Context, repository: &BackupRepository, account: Acco
         times.map(Restriction::NewerBackup).filter(|newer| known_restrictions.get(newer).is_none()).collect();
     if !newer_backups.is_empty() {
         restrictions::impose(&cx.directory, account, newer_backups, cx.env.clock.wall_time()).await?;
+    }
+    Ok(latest_restrictions.is_some())
+}
+
+/// Suspends the account if its restrictions in the target are unknown, and resumes it once they are known and allow
+/// that. The suspension is recognised by its date, the end of the period, so an operator's `account resume` holds.
+async fn suspend_while_unreadable(
+    cx: &Context,
+    account: AccountId,
+    period: MissedPeriod,
+    in_target: Option<&Restrictions>,
+) -> Result<(), BackupError> {
+    let view = cx.directory.linearizable_view().await?;
+    let state = read::account(&view, account)?.map(|record| record.state);
+    let mut known = read::restrictions(&view, Some(account))?;
+    drop(view);
+
+    let was_suspended_here = known.get(&Restriction::Suspension).is_some_and(|entry| entry.imposed_at == period.until);
+    let is_deleted = known.is_imposed(&Restriction::AccountDeletion) == Some(true);
+    match in_target {
+        None if state == Some(AccountState::Active) && !was_suspended_here => {
+            known.impose(Restriction::Suspension, period.until);
+            restrictions::merge_into_directory(&cx.directory, account, None, &known).await?;
+        }
+        // A target without restrictions is not the one whose file was unreadable, and proves nothing.
+        Some(in_target)
+            if state == Some(AccountState::Suspended)
+                && was_suspended_here
+                && !is_deleted
+                && !in_target.is_empty()
+                && !in_target.imposed().any(Restriction::blocks_all_requests) =>
+        {
+            cx.propose(Command::SetAccountState { account, to: AccountState::Active }).await?;
+        }
+        Some(_) | None => {}
     }
     Ok(())
 }
@@ -100,14 +150,25 @@ pub async fn take_over(cx: &Context, repository: &mut BackupRepository) -> Resul
         result => return result,
     }
 
+    // Without the newest key, this copy would stop the other one's backups, and could make none itself.
+    if claims::load(cx).await?.role != TargetRole::Writer && !repository.has_newest_keys().boxed().await? {
+        return Err(BackupError::Refused(
+            "nothing was taken over, because the backup key has been rotated since this copy was made. Run `bulkhead \
+             recovery-file unpack FILE DIR` with the newest recovery file, and the command that it prints, or set \
+             another backup target"
+                .into(),
+        ));
+    }
+
     // Stop the other copy first, so that it cannot add a backup or a revocation that would be overlooked.
     claims::seize(cx, repository).boxed().await?;
-    if claims::load(cx).await?.role == TargetRole::Writer {
+    let TargetClaims { role, missed_period, .. } = claims::load(cx).await?;
+    if role == TargetRole::Writer {
         return Ok(());
     }
 
     for account in settled_accounts(cx)? {
-        catch_up(cx, repository, account).boxed().await?;
+        catch_up(cx, repository, account, missed_period).boxed().await?;
     }
     // The newest chains may belong to the abandoned history, so each account starts a new one.
     for account in claims::accounts_with_backups(cx)? {
