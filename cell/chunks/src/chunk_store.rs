@@ -150,6 +150,32 @@ impl ChunkStore {
     /// # Errors
     /// Returns a [`PutError`] with the cause. The bytes may still be durable on some node.
     pub async fn put(&self, id: ChunkId, account: AccountId, data: Bytes, deadline: Instant) -> Result<(), PutError> {
+        self.put_with(Payload::with_crcs, id, account, data, deadline).await
+    }
+
+    /// Stores what is left of a chunk that is damaged in another cell or in a backup. Each block of zeros is lost and
+    /// never served. The chunk counts as damaged on every node, so a later put can repair it.
+    ///
+    /// # Errors
+    /// Fails like [`Self::put`].
+    pub async fn put_remains(
+        &self,
+        id: ChunkId,
+        account: AccountId,
+        remains: Bytes,
+        deadline: Instant,
+    ) -> Result<(), PutError> {
+        self.put_with(Payload::with_lost_blocks, id, account, remains, deadline).await
+    }
+
+    async fn put_with(
+        &self,
+        to_payload: fn(Bytes) -> Payload,
+        id: ChunkId,
+        account: AccountId,
+        data: Bytes,
+        deadline: Instant,
+    ) -> Result<(), PutError> {
         self.record_foreground_operation();
         let max_bytes = self.inner.local_store.chunk_bytes_max();
         if data.is_empty() || data.len() > max_bytes as usize {
@@ -157,7 +183,7 @@ impl ChunkStore {
         }
 
         self.wait_for_bulk_turn(data.len()).await;
-        let chunk = Chunk { id, account, payload: Payload::with_crcs(data) };
+        let chunk = Chunk { id, account, payload: to_payload(data) };
         super::put::put(&self.inner, chunk, deadline).await
     }
 

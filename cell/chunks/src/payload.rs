@@ -3,6 +3,9 @@
 //! The CRCs are computed once, when the bytes enter the cell. They are sent with the chunk to every replica, which
 //! verifies them before it writes the chunk. They are stored next to the chunk and are verified again before any of its
 //! bytes are returned. The bytes are reference-counted and never copied.
+//!
+//! A chunk that was already damaged in another cell or in a backup has *lost blocks*. They are stored as zeros with an
+//! inverted CRC, so every read rejects them like blocks that were damaged on this cell's disks.
 
 use bulkhead_model::AccountId;
 use bytes::Bytes;
@@ -20,7 +23,7 @@ pub struct BlockCrcMismatch {
     pub block: usize,
 }
 
-/// Bytes that match their CRCs.
+/// Bytes that match their CRCs, except in lost blocks.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Payload {
     data: Bytes,
@@ -33,6 +36,23 @@ impl Payload {
     pub fn with_crcs(data: Bytes) -> Self {
         let crcs = data.chunks(BLOCK_BYTES).map(crc_fast::crc32_iscsi).collect();
         Self { data, crcs }
+    }
+
+    /// Like [`Self::with_crcs`], but marks each block of zeros as lost.
+    pub(crate) fn with_lost_blocks(data: Bytes) -> Self {
+        let crc = |block: &[u8]| crc_fast::crc32_iscsi(block) ^ if is_zeros(block) { u32::MAX } else { 0 };
+        let crcs = data.chunks(BLOCK_BYTES).map(crc).collect();
+        Self { data, crcs }
+    }
+
+    pub(crate) fn has_lost_blocks(&self) -> bool {
+        self.data.chunks(BLOCK_BYTES).zip(self.crcs()).any(|(block, crc)| is_marked_lost(block, *crc))
+    }
+
+    /// Like [`Self::verify`], but accepts lost blocks. Use this only for a chunk that is about to be written.
+    pub(crate) fn verify_for_write(data: Bytes, crcs: Vec<u32>) -> Result<Self, BlockCrcMismatch> {
+        check_crcs_except_lost(&data, &crcs)?;
+        Ok(Self { data, crcs: crcs.into() })
     }
 
     /// Like [`Self::with_crcs`], but first appends a trailer that depends on the CRC32C of `data`. Reads `data` only
@@ -88,6 +108,30 @@ pub fn check_crcs(data: &[u8], crcs: &[u32]) -> Result<(), BlockCrcMismatch> {
     let matches = |(block, crc): (&[u8], &u32)| crc_fast::crc32_iscsi(block) == *crc;
     let bad_block = data.chunks(BLOCK_BYTES).zip(crcs).position(|pair| !matches(pair));
     bad_block.map_or(Ok(()), |block| Err(BlockCrcMismatch { block }))
+}
+
+/// Like [`check_crcs`], but accepts lost blocks.
+pub(crate) fn check_crcs_except_lost(data: &[u8], crcs: &[u32]) -> Result<(), BlockCrcMismatch> {
+    let mut expected_crcs = crcs.to_vec();
+    for (block, crc) in data.chunks(BLOCK_BYTES).zip(&mut expected_crcs) {
+        if is_marked_lost(block, *crc) {
+            *crc = !*crc;
+        }
+    }
+    check_crcs(data, &expected_crcs)
+}
+
+/// Whether bytes `range` could be read after [`put_remains`](crate::ChunkStore::put_remains) has stored `remains`.
+pub fn is_readable_in_remains(remains: &[u8], range: &Range<u32>) -> bool {
+    covering_blocks(range).all(|number| remains.chunks(BLOCK_BYTES).nth(number).is_some_and(|block| !is_zeros(block)))
+}
+
+fn is_marked_lost(block: &[u8], crc: u32) -> bool {
+    is_zeros(block) && crc == !crc_fast::crc32_iscsi(block)
+}
+
+fn is_zeros(block: &[u8]) -> bool {
+    block.iter().all(|byte| *byte == 0)
 }
 
 /// Returns the CRC32C of a byte string that consists of whole blocks with the CRCs `crcs`, followed by the bytes

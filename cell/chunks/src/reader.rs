@@ -14,7 +14,7 @@ use crate::{
     extent_contents,
     format::{RECORD_HEADER_BYTES, RecordHeader, decode_crc_table, header_and_crc_table_bytes, record_bytes},
     index::{ChunkIndex, RecordLocation},
-    payload::{BLOCK_BYTES, Payload, VerifiedBlocks, covering_blocks},
+    payload::{BLOCK_BYTES, Payload, VerifiedBlocks, check_crcs_except_lost, covering_blocks},
 };
 use bytes::Bytes;
 use std::{io, ops::Range};
@@ -140,6 +140,11 @@ fn handle_unreadable_record(
     location: RecordLocation,
     error: ReplicaReadError,
 ) -> ReplicaReadError {
+    if error == ReplicaReadError::Missing {
+        disk_components.chunk_index.mark_damaged(id, location);
+        disk_components.chunk_index.mark_partly_intact(id, location);
+    }
+
     let ReplicaReadError::Damaged(reason) = error else { return error };
     if is_unreadable_due_to_disk_failure(disk_components, location) {
         return ReplicaReadError::Unavailable(format!("a disk is failing: {reason}"));
@@ -167,7 +172,8 @@ fn read_record(
     read_blocks_with(extent, id, location, range, |len, offset| read_bytes(&*extent.file, len, offset))
 }
 
-/// Reads and verifies the blocks that cover `range`. `read` takes a length and an offset in the extent.
+/// Reads and verifies the blocks that cover `range`. `read` takes a length and an offset in the extent. Returns
+/// [`ReplicaReadError::Missing`] for a block that was lost before it was written, so that the disk is not blamed.
 fn read_blocks_with(
     extent: &Extent,
     id: ChunkId,
@@ -190,8 +196,11 @@ fn read_blocks_with(
         read(to - from, location.offset() + (payload_offset + from) as u64).map_err(classify_io_error)?
     };
 
-    let payload = Payload::verify(data, &crcs[block_range])
-        .map_err(|crc_mismatch| ReplicaReadError::Damaged(crc_mismatch.to_string()))?;
+    let crcs = &crcs[block_range];
+    let payload = Payload::verify(data.clone(), crcs).map_err(|_| match check_crcs_except_lost(&data, crcs) {
+        Ok(()) => ReplicaReadError::Missing,
+        Err(crc_mismatch) => ReplicaReadError::Damaged(crc_mismatch.to_string()),
+    })?;
     if payload.data().len() == location.len as usize && is_invalid_shard(id, &payload) {
         return Err(ReplicaReadError::Damaged("the shard does not match its trailer".to_owned()));
     }

@@ -12,7 +12,7 @@ use crate::{
         FooterEntry, PAGE_BYTES, RECORD_HEADER_BYTES, RecordHeader, decode_crc_table, header_and_crc_table_bytes,
         record_bytes,
     },
-    payload::{BLOCK_BYTES, check_crcs},
+    payload::{BLOCK_BYTES, check_crcs_except_lost},
 };
 use std::io;
 
@@ -90,7 +90,7 @@ fn is_intact(record: &[u8], header: &RecordHeader) -> bool {
     let payload_offset = header_and_crc_table_bytes(header.len);
     let Some(payload) = record.get(payload_offset..payload_offset + header.len as usize) else { return false };
     let crcs = decode_crc_table(&record[RECORD_HEADER_BYTES..payload_offset], header.crc_table_checksum);
-    crcs.is_ok_and(|crcs| check_crcs(payload, &crcs).is_ok())
+    crcs.is_ok_and(|crcs| check_crcs_except_lost(payload, &crcs).is_ok())
 }
 
 struct ReadBuffer<'a> {

@@ -500,7 +500,12 @@ impl ExtentWriter {
 
         let id = open_extent.extent.id;
         for (record, entry) in records.iter().zip(&entries).filter(|(record, _)| !record.is_compaction_write()) {
-            self.chunk_index.insert(record.header.id, RecordLocation::new(id, entry));
+            let location = RecordLocation::new(id, entry);
+            self.chunk_index.insert(record.header.id, location);
+            if record.request.chunk.payload.has_lost_blocks() {
+                self.chunk_index.mark_damaged(record.header.id, location);
+                self.chunk_index.mark_partly_intact(record.header.id, location);
+            }
         }
 
         open_extent.entries.extend(&entries);

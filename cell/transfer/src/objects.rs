@@ -242,6 +242,7 @@ impl TransferService {
 
         let mut pending_import = PendingImport::new(command, &needed_blobs, leases, self.node.env.clock.now());
         pending_import.decryptor = decryptor;
+        pending_import.restored_object = Some(Arc::new(object));
         self.start_import(account, pending_import, needed_blobs).await
     }
 }

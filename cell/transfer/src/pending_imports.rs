@@ -4,10 +4,18 @@
 //! are garbage-collected.
 
 use super::{error::TransferError, objects::ChunkDecryptor};
-use bulkhead_cell_index::{blob_liveness::chunk_count, command::Command, record::BlobId, upload_epochs::BlobLease};
+use bulkhead_cell_chunks::{ChunkId, payload::is_readable_in_remains};
+use bulkhead_cell_index::{
+    blob_liveness::chunk_count,
+    command::Command,
+    manifest::Run,
+    record::{BlobId, Object},
+    upload_epochs::BlobLease,
+};
 use bulkhead_cell_limits::moves::{
     PENDING_IMPORT_IDLE_TIMEOUT, PENDING_IMPORTS_MAX, PENDING_IMPORTS_PER_ACCOUNT_MAX, PENDING_PAGES_PER_ACCOUNT_MAX,
 };
+use bulkhead_cell_ops::range::ChunkSlices;
 use bulkhead_model::AccountId;
 use bulkhead_transfer::{
     call::{Blob, TransferFailure},
@@ -35,6 +43,8 @@ pub struct PendingImport {
     /// Authenticates each incoming chunk. It comes from the ticket that started the import, so that another ticket
     /// cannot supply unsigned chunks.
     chunk_key: Option<ChunkKey>,
+    /// The encrypted object that is being restored, which may use only parts of its blobs.
+    pub restored_object: Option<Arc<Object>>,
     /// The receipt that the worker gets once the command has succeeded.
     pub replica_receipt: Option<u128>,
     blobs: Vec<ExpectedBlob>,
@@ -82,12 +92,25 @@ impl PendingImport {
             leases,
             decryptor: None,
             chunk_key: None,
+            restored_object: None,
             replica_receipt: None,
             blobs: needed_blobs.iter().map(to_expected_blob).collect(),
             total_bytes,
             last_activity_at: now,
         }
     }
+}
+
+/// Whether an encrypted object can be read although only `remains` are left of the chunk `id`.
+fn needs_no_lost_block(object: &Object, id: ChunkId, remains: &[u8]) -> bool {
+    let slices = |Run { source, offset, len }: Run| {
+        let segment = source?.segment;
+        (u128::from(segment.blob) == id.blob).then(|| ChunkSlices::new(vec![segment], offset..offset + len, u32::MAX))
+    };
+    let slices = object.runs(0..object.len).into_iter().filter_map(slices).flatten();
+    slices
+        .filter(|slice| slice.chunk.index == id.index)
+        .all(|slice| is_readable_in_remains(remains, &slice.chunk.stored_range(&slice.range)))
 }
 
 impl PendingImports {
@@ -127,26 +150,23 @@ impl PendingImports {
         Ok(())
     }
 
-    /// Returns the blob that a chunk of `len` bytes belongs to, and the import's [`ChunkDecryptor`] if it has one.
+    /// Returns the blob that a chunk belongs to, the chunk's length, and the import's [`ChunkDecryptor`] if it has one.
     ///
     /// # Errors
     /// Fails if no such chunk is expected.
-    pub fn blob_for_chunk(
+    pub fn expected_chunk(
         &self,
         account: AccountId,
         import_id: u64,
         (blob_index, chunk_index): (u32, u32),
-        len: usize,
-    ) -> Result<(BlobId, Option<Arc<ChunkDecryptor>>), TransferError> {
+    ) -> Result<(BlobId, u32, Option<Arc<ChunkDecryptor>>), TransferError> {
         self.with_import(account, import_id, |import| {
             let ExpectedBlob { source, local_id, .. } =
                 import.blobs.get(blob_index as usize).ok_or(TransferError::NoPendingImport)?;
             let remaining_bytes = source.len.saturating_sub(u64::from(chunk_index) * u64::from(source.chunk_bytes));
-            let has_expected_len = len as u64 == remaining_bytes.min(source.chunk_bytes.into());
-            if has_expected_len {
-                Ok((*local_id, import.decryptor.clone()))
-            } else {
-                Err(TransferError::InvalidChunk("the length of a chunk does not match its blob"))
+            match u32::try_from(remaining_bytes).unwrap_or(u32::MAX).min(source.chunk_bytes) {
+                0 => Err(TransferError::InvalidChunk("the length of a chunk does not match its blob")),
+                len => Ok((*local_id, len, import.decryptor.clone())),
             }
         })
     }
@@ -194,23 +214,21 @@ impl PendingImports {
         })
     }
 
-    /// Stops waiting for a chunk that is unrecoverable in the source cell, and returns its blob. This is allowed only
-    /// when a whole account is being copied. Importing a single damaged object, as a replica or from a backup, could
-    /// replace an intact one.
-    pub fn skip_unrecoverable_chunk(
+    /// Checks that the import can continue with only the `remains` of a chunk, which may be empty. The copy of a whole
+    /// account always can. A single object must not need a lost block, because it could replace an intact object.
+    pub fn check_loss_is_allowed(
         &self,
         account: AccountId,
         import_id: u64,
-        blob_and_chunk_index: (u32, u32),
-        now: Instant,
-    ) -> Result<BlobId, TransferError> {
-        let blob = self.with_import(account, import_id, |import| {
-            if !import.is_page_import() {
-                return Err(TransferFailure::Permanent("the object is damaged at its source".into()).into());
-            }
-            Ok(import.blobs.get(blob_and_chunk_index.0 as usize).ok_or(TransferError::NoPendingImport)?.local_id)
-        })?;
-        self.record_stored(account, import_id, blob_and_chunk_index, now).map(|()| blob)
+        chunk: ChunkId,
+        remains: &[u8],
+    ) -> Result<(), TransferError> {
+        let (is_page_import, object) = self
+            .with_import(account, import_id, |import| Ok((import.is_page_import(), import.restored_object.clone())))?;
+        if is_page_import || object.is_some_and(|object| needs_no_lost_block(&object, chunk, remains)) {
+            return Ok(());
+        }
+        Err(TransferFailure::Permanent("the object is damaged at its source".into()).into())
     }
 
     /// Removes and returns a pending import. Fails unless all of its chunks are durable or skipped.

@@ -76,7 +76,7 @@ impl TransferService {
         for (blob, index, len) in chunks {
             let chunk = self.read_chunk(blob.into(), index, len).await?;
             check_result.bytes += chunk.bytes.len() as u64;
-            if chunk.is_unrecoverable_placeholder() {
+            if chunk.remains(len).is_some() {
                 let (owner, _) = self
                     .run_linearizable_read(move |view| {
                         Ok(chunk_names::find_owner(view.reader(), chunk_id(blob, index))?)

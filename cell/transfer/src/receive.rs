@@ -22,6 +22,7 @@ use bulkhead_transfer::{
     AccountPresence,
     call::{AccountStatus, Blob, Chunk, ImportReceipt},
 };
+use bytes::Bytes;
 use std::{collections::BTreeMap, time::Duration};
 
 /// The position in the account's change feed and scan from which a page was exported, and the id of the pending import
@@ -221,6 +222,7 @@ impl TransferService {
         blob_and_chunk_index: (u32, u32),
         chunk: Chunk,
     ) -> Result<(), TransferError> {
+        let (blob, len, decryptor) = self.pending_imports.expected_chunk(account, import_id, blob_and_chunk_index)?;
         let is_intact = match self.pending_imports.chunk_key(account, import_id, blob_and_chunk_index.0)? {
             Some((key, blob)) => {
                 let chunk = chunk.clone();
@@ -230,7 +232,7 @@ impl TransferService {
                     .run_blocking_work(move || key.is_authentic((blob, blob_and_chunk_index.1), &chunk))
                     .await?
             }
-            None => chunk.is_unrecoverable_placeholder() || chunk.is_intact(),
+            None => chunk.is_intact_or_remains(len),
         };
         if !is_intact && self.signed_chain().is_some() {
             return Err(super::signed_chains::altered_backup_error());
@@ -239,19 +241,14 @@ impl TransferService {
             return Err(TransferError::InvalidChunk("a chunk was corrupted in transit"));
         }
 
-        if chunk.is_unrecoverable_placeholder() {
-            let blob = self.pending_imports.skip_unrecoverable_chunk(
-                account,
-                import_id,
-                blob_and_chunk_index,
-                self.node.env.clock.now(),
-            )?;
-            self.node.chunks.record_lost(chunk_id(blob, blob_and_chunk_index.1), false);
-            return Ok(());
+        if let Some(remains) = chunk.remains(len) {
+            // Only a whole chunk can be re-encrypted or verified.
+            let remains = (!chunk.is_unrecoverable_placeholder() && decryptor.is_none()).then_some(remains);
+            return Box::pin(self.write_remains(account, import_id, blob_and_chunk_index, blob, remains)).await;
         }
-
-        let (blob, decryptor) =
-            self.pending_imports.blob_for_chunk(account, import_id, blob_and_chunk_index, chunk.bytes.len())?;
+        if chunk.bytes.len() != len as usize {
+            return Err(TransferError::InvalidChunk("the length of a chunk does not match its blob"));
+        }
 
         // Check the space again, because other writes may have used it up since the import started.
         self.check_space(WriteKind::TenantWriteInProgress, self.pending_imports.total_bytes(account, import_id)?)?;
@@ -270,6 +267,26 @@ impl TransferService {
             .chunks
             .put(chunk_id(blob, blob_and_chunk_index.1), account, bytes, self.node.chunk_deadline())
             .await?;
+        self.pending_imports.record_stored(account, import_id, blob_and_chunk_index, self.node.env.clock.now())
+    }
+
+    /// Stores what is left of a chunk of `blob` that is unrecoverable at its source, and records the chunk as lost.
+    async fn write_remains(
+        &self,
+        account: AccountId,
+        import_id: u64,
+        blob_and_chunk_index: (u32, u32),
+        blob: BlobId,
+        remains: Option<Bytes>,
+    ) -> Result<(), TransferError> {
+        let id = chunk_id(blob, blob_and_chunk_index.1);
+        self.pending_imports.check_loss_is_allowed(account, import_id, id, remains.as_deref().unwrap_or_default())?;
+        if let Some(remains) = remains {
+            self.check_space(WriteKind::TenantWriteInProgress, self.pending_imports.total_bytes(account, import_id)?)?;
+            self.node.chunks.put_remains(id, account, remains, self.node.chunk_deadline()).await?;
+        }
+
+        self.node.chunks.record_lost(id, false);
         self.pending_imports.record_stored(account, import_id, blob_and_chunk_index, self.node.env.clock.now())
     }
 

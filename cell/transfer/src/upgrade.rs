@@ -1,10 +1,14 @@
-//! The calls that only control planes and transfer workers of release 0.1.0 send. Release 0.3.0 deletes this module.
+//! What transfers need while other processes may run release 0.1.0. Release 0.3.0 deletes this module.
 
 use crate::{TransferService, encode_response};
-use bulkhead_model::AccountId;
+use bulkhead_model::{AccountId, upgrade_floor::Gate};
 use bulkhead_transfer::{PresenceCommand, call::PresenceCommandParams, copy_deletion::DiscardProof};
 use bytes::Bytes;
 
+/// A cell sends the intact blocks of an unrecoverable chunk, which release 0.1.0 rejects.
+pub(crate) const CHUNK_REMAINS: Gate = Gate::index_format(16);
+
+/// The calls that only control planes and transfer workers of release 0.1.0 send.
 impl TransferService {
     pub(crate) async fn change_presence_without_proof(
         &self,

@@ -6,8 +6,11 @@
 //! ```
 //!
 //! A transfer waits while a chunk is lost, and skips the chunk only once it is unrecoverable. No transfer can therefore
-//! replace the last intact copy of a chunk, or allow its deletion. The target of a transfer stores the object without
-//! the skipped chunk, so the object is damaged there too and is reported in the same way.
+//! replace the last intact copy of a chunk, or allow its deletion.
+//!
+//! In place of a skipped chunk, a transfer carries its *remains*: the blocks of 64 KiB that can still be read, and
+//! zeros for the others. Every block of zeros counts as lost. Encrypted data has no such blocks, so no list of lost
+//! blocks is needed. The chunk is damaged in the target too, and is reported in the same way.
 
 use crate::{call::Chunk, signing::SignedPage};
 use bulkhead_model::api::control_plane::DamagedObject;
@@ -96,6 +99,32 @@ impl Chunk {
     /// data.
     pub fn unrecoverable_placeholder() -> Self {
         Self { bytes: Bytes::new(), checksum: 0 }
+    }
+
+    /// Stands for an unrecoverable chunk with these remains, and is the placeholder if nothing is left. It has an
+    /// additional byte, which a signature covers, and an inverted checksum. No build accepts it as an intact chunk.
+    pub fn from_remains(remains: &[u8]) -> Self {
+        if remains.iter().all(|byte| *byte == 0) {
+            return Self::unrecoverable_placeholder();
+        }
+        let Self { bytes, checksum } = Self::new([remains, &[0]].concat().into());
+        Self { bytes, checksum: !checksum }
+    }
+
+    /// Returns the remains if this stands for an unrecoverable chunk of `len` bytes, and `None` for any other chunk.
+    pub fn remains(&self, len: u32) -> Option<Bytes> {
+        if self.is_unrecoverable_placeholder() {
+            return Some(vec![0; len as usize].into());
+        }
+        (self.bytes.len() == len as usize + 1).then(|| self.bytes.slice(..len as usize))
+    }
+
+    /// Like [`Self::is_intact`], but also accepts what stands for an unrecoverable chunk of `len` bytes.
+    pub fn is_intact_or_remains(&self, len: u32) -> bool {
+        self.remains(len).map_or_else(
+            || self.is_intact(),
+            |remains| self.is_unrecoverable_placeholder() || *self == Self::from_remains(&remains),
+        )
     }
 
     /// Whether this is the placeholder from [`Self::unrecoverable_placeholder`]. A real chunk is never empty.

@@ -2,12 +2,15 @@
 
 import os
 import re
+import subprocess
+import sys
 from pathlib import Path
 
 from support.coded import MIB, Cell, coded
 from support.fleet import DEADLINE_SECONDS, one_cell, read, wait
 from support.signals import problems
 from support.storage import SHARED_DEVICE, damaged, is_unreadable, mount
+from support.tools import REPOSITORY
 from support.traffic import Writer
 
 WAIT = ("--wait", DEADLINE_SECONDS)
@@ -79,16 +82,48 @@ def test_damage_in_a_deleted_object_only_warns_and_blocks_no_replacement(fleet, 
 
 
 @one_cell
-def test_damage_is_reported_after_a_restart_without_another_read(fleet, account):
+def test_damage_is_reported_after_a_restart_and_restores_lose_only_its_block(fleet, account):
     account.bucket("data")
-    account.fill("data", 1, 400_000)
+    body = account.fill("data", 1, 400_000)["k0"]
+    # This object shares the chunk, but needs only blocks that stay intact.
+    s3, tail = account.s3, {"Bucket": "data", "Key": "tail"}
+    tail["UploadId"] = s3.create_multipart_upload(**tail)["UploadId"]
+    part = s3.upload_part_copy(**tail, PartNumber=1, CopySource="data/k0", CopySourceRange="bytes=270000-399999")
+    s3.complete_multipart_upload(
+        **tail, MultipartUpload={"Parts": [{"PartNumber": 1, "ETag": part["CopyPartResult"]["ETag"]}]}
+    )
     fleet.damage("c1")
     assert is_unreadable(account, "k0")
     wait("the report", lambda: damaged(fleet))
 
     fleet.nodes("stop", "c1")
     fleet.nodes("start", "c1")
-    wait("the report after the restart", lambda: damaged(fleet) == [("data", "k0", True)])
+    wait("the report after the restart", lambda: ("data", "k0", True) in damaged(fleet))
+    assert_restores_keep_intact_blocks(fleet, account, body)
+
+
+def assert_restores_keep_intact_blocks(fleet, account, body):
+    s3 = account.s3
+    fleet.run("account", "undo-log", account.id, "--days", 0, "--yes")
+    fleet.backup_target()
+    wait("a backup", lambda: "data/k0" in fleet.fails("backup", "start", account.id, *WAIT))
+
+    out = Path(fleet.dir, "extracted")
+    reader = REPOSITORY / "deploy/package/read-backup"
+    subprocess.run([sys.executable, reader, fleet.backups, fleet.backup_key, account.id, "--extract", out], check=False)
+    assert {file.name: file.read_bytes() for file in out.glob("data/*")} == {"tail": body[270_000:]}
+
+    s3.delete_objects(Bucket="data", Delete={"Objects": [{"Key": "k0"}, {"Key": "tail"}]})
+    report = fleet.fails("backup", "restore", account.id, "--bucket", "data", *WAIT)
+    assert "data/k0: the object is damaged" in report
+    assert (read(s3, "data", "k0"), read(s3, "data", "tail")) == ("NoSuchKey", body[270_000:])
+
+    fleet.run("backup", "stop", account.id)
+    fleet.purge(account)
+    fleet.run("backup", "restore", account.id, *WAIT, check=False)
+    wait("the restored object", lambda: read(s3, "data", "tail") == body[270_000:])
+    assert read(s3, "data", "k0", Range="bytes=0-99999") == body[:100_000]
+    assert is_unreadable(account, "k0")
 
 
 @one_cell

@@ -109,7 +109,7 @@ async fn receive_chunk(
     let store_chunk = async {
         let _permit = body_memory_permits.acquire_many(permits).await.map_err(|_| ReplicaWriteError::Stopping)?;
         let data = collect_body(body, len).await?;
-        let payload = Payload::verify(data, crcs)?;
+        let payload = Payload::verify_for_write(data, crcs)?;
         let chunk = Chunk { id, account, payload };
         match head.method {
             Method::PATCH => state.store.local_store().replace_wrong_copies(&chunk, deadline).await,

@@ -6,7 +6,7 @@ use super::{
     config, deadline, new_disk,
 };
 use crate::{
-    ChunkStore, CompactionBudget, LocalStoreConfig, PutError, Topology,
+    ChunkStore, CompactionBudget, CopyHealth, LocalStoreConfig, PutError, Topology,
     disk::{Disk as _, DiskFault, FaultyDisk},
     extent::ExtentId,
     peer_transport::LoopbackTransport,
@@ -127,6 +127,27 @@ async fn intact_blocks_of_the_only_copy_survive_scrubs_compaction_and_restarts()
         put(&store, 1).await.expect("repaired");
         assert!(store.get(chunk_id(1), 0..CHUNK_BYTES, deadline()).await == Ok(chunk_data(1, CHUNK_BYTES)));
     }
+}
+
+#[tokio::test]
+async fn lost_block_of_imported_remains_is_never_served_and_does_not_blame_the_disk() {
+    let mut disk = new_disk(0);
+    let mut store = open_standalone_store(&disk).await;
+    let mut remains = chunk_data(1, CHUNK_BYTES).to_vec();
+    remains[64 << 10..128 << 10].fill(0);
+
+    store.put_remains(chunk_id(1), account(), remains.into(), deadline()).await.expect("stored");
+    assert!(!store.local_store().has_chunk(chunk_id(1)), "the chunk needs repair");
+    assert_only_second_block_is_lost(&store, "after the import").await;
+
+    disk = disk.simulate_process_kill();
+    store = open_standalone_store(&disk).await;
+    assert_eq!(store.local_store().verify(chunk_id(1), deadline()).await, Ok(CopyHealth::Missing));
+    assert!(store.local_store().is_damaged(chunk_id(1)));
+    assert_only_second_block_is_lost(&store, "after a restart and a scrub").await;
+
+    put(&store, 1).await.expect("repaired");
+    assert!(store.get(chunk_id(1), 0..CHUNK_BYTES, deadline()).await == Ok(chunk_data(1, CHUNK_BYTES)));
 }
 
 #[tokio::test]

@@ -5,14 +5,14 @@ mod ancestors;
 pub mod chunk_names;
 pub mod referencing_objects;
 
-use super::{TransferService, encode_response, error::TransferError, export::TransferPage};
-use bulkhead_cell_chunks::{ChunkId, GetError};
+use super::{TransferService, encode_response, error::TransferError, export::TransferPage, upgrade::CHUNK_REMAINS};
+use bulkhead_cell_chunks::{ChunkId, GetError, payload::BLOCK_BYTES};
 use bulkhead_cell_index::{bookkeeping::BlobState, format, keys, view::IndexView};
 use bulkhead_cell_limits::moves::{LOST_CHUNK_POLL_INTERVAL, LOST_CHUNK_WAIT_MAX};
 use bulkhead_model::AccountId;
 use bulkhead_raft_store::StateReader as _;
 use bulkhead_transfer::{
-    call::Chunk,
+    call::{Blob, Chunk},
     damage::{DamageCall, PortableChunkName},
     signing::{self, SignedPage},
 };
@@ -21,17 +21,19 @@ use std::collections::BTreeSet;
 
 impl TransferService {
     /// Reads a chunk in order to transfer or verify it. If the chunk is missing, waits a limited time for repair.
-    /// Returns [`Chunk::unrecoverable_placeholder`] if the chunk is unrecoverable, which means that no node, other cell
-    /// or backup has it.
+    /// Returns the chunk's [remains](Chunk::remains) if it is unrecoverable, which means that no node, other cell or
+    /// backup has it.
     pub(super) async fn read_chunk(&self, blob: u128, index: u32, len: u32) -> Result<Chunk, TransferError> {
         let id = ChunkId { blob, index };
         let deadline = self.node.env.clock.now() + LOST_CHUNK_WAIT_MAX;
         loop {
             match self.node.chunks.get(id, 0..len, self.node.chunk_deadline()).await {
                 Err(GetError::Missing { .. }) if self.node.chunks.repair_queue().is_unrecoverable(id) => {
-                    return Ok(Chunk::unrecoverable_placeholder());
+                    return Box::pin(self.read_remains(id, len)).await;
                 }
-                Err(GetError::Missing { .. }) if self.node.env.clock.now() < deadline && self.is_referenced(id)? => {
+                Err(GetError::Missing { .. })
+                    if self.node.env.clock.now() < deadline && self.referenced_blob(id)?.is_some() =>
+                {
                     tokio::time::sleep(LOST_CHUNK_POLL_INTERVAL).await;
                 }
                 result => return Ok(Chunk::new(result?)),
@@ -39,11 +41,39 @@ impl TransferService {
         }
     }
 
-    /// Whether the index still references the chunk's blob. A missing chunk usually belongs to an object that was
+    /// Reads an unrecoverable chunk block by block. The result is the whole chunk if each block is intact on some node.
+    async fn read_remains(&self, id: ChunkId, len: u32) -> Result<Chunk, TransferError> {
+        if !CHUNK_REMAINS.is_open_at(self.node.index.replica().format_version()) {
+            return Ok(Chunk::unrecoverable_placeholder());
+        }
+        let Some(blob) = self.referenced_blob(id)? else { return Ok(Chunk::unrecoverable_placeholder()) };
+        // By requesting one byte less, a worker could get signed remains that have the length of the intact chunk.
+        if blob.chunks().nth(id.index as usize) != Some((id.index, len)) {
+            return Err(TransferError::InvalidChunk("the length of a chunk does not match its blob"));
+        }
+
+        let mut bytes = Vec::new();
+        let mut is_complete = true;
+        for start in (0..len).step_by(BLOCK_BYTES) {
+            let end = len.min(start.saturating_add(BLOCK_BYTES as u32));
+            match self.node.chunks.get(id, start..end, self.node.chunk_deadline()).await {
+                Err(GetError::Missing { .. }) => {
+                    bytes.resize(end as usize, 0);
+                    is_complete = false;
+                }
+                block => bytes.extend_from_slice(&block?),
+            }
+        }
+
+        Ok(if is_complete { Chunk::new(bytes.into()) } else { Chunk::from_remains(&bytes) })
+    }
+
+    /// Returns the chunk's blob if the index still references it. A missing chunk usually belongs to an object that was
     /// deleted after its index row was exported, in which case there is no point in waiting for a repair.
-    fn is_referenced(&self, id: ChunkId) -> Result<bool, TransferError> {
+    fn referenced_blob(&self, id: ChunkId) -> Result<Option<Blob>, TransferError> {
         let state = keys::blobs::row(id.blob.into()).get(self.node.index.local_view().reader())?;
-        Ok(matches!(state, Some(BlobState::Referenced { .. })))
+        let Some(BlobState::Referenced { len, chunk_bytes, .. }) = state else { return Ok(None) };
+        Ok(Some(Blob { id: id.blob, len, chunk_bytes }))
     }
 
     pub(super) async fn handle_damage_call(&self, account: AccountId, call: DamageCall) -> Bytes {

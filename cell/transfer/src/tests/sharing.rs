@@ -1,9 +1,10 @@
 //! Tests of transferring objects that share blobs.
 
-use super::{BUCKET, LARGE_OBJECT_BYTES, TestCell, random_body};
+use super::{BUCKET, CHUNK_BYTES, LARGE_OBJECT_BYTES, TestCell, random_body};
 use crate::{error::TransferError, export::TransferPage, translate};
 use bulkhead_cell_index::{
     command::{Command, PutObject, Rejection},
+    encryption::encrypted_size,
     format, keys,
     manifest::{Manifest, Run},
     move_state::MoveCommand,
@@ -133,6 +134,30 @@ async fn damaged_blob_is_not_reused() {
 
     target.complete_move_from(&source).await;
     assert!(target.has_object_with_body("third", &random_body(1, LARGE_OBJECT_BYTES)).await);
+}
+
+#[tokio::test]
+async fn move_loses_only_the_damaged_block_of_a_chunk() {
+    let (source, target) = TestCell::start_pair().await;
+    let first_chunk = |cell: &TestCell| chunk_id(cell.object_record("large").layout.first_blob().expect("a blob"), 0);
+    let read = async |cell: &TestCell, range| {
+        let node = &cell.transfer_service.node;
+        node.chunks.get(first_chunk(cell), range, node.chunk_deadline()).await
+    };
+    let len = encrypted_size(CHUNK_BYTES);
+    let second_block = read(&source, CHUNK_BYTES..len).await.expect("intact");
+    source.corrupt_first_chunk();
+    source.transfer_service.node.chunks.record_lost(first_chunk(&source), true);
+
+    let shortened = source.transfer_service.read_chunk(first_chunk(&source).blob, 0, len - 1).await;
+    assert!(matches!(shortened, Err(TransferError::InvalidChunk(_))));
+    let remains = source.transfer_service.read_chunk(first_chunk(&source).blob, 0, len).await.expect("remains");
+    assert!(!remains.is_intact(), "release 0.1.0 must reject them");
+    target.catch_up(&source).await;
+
+    assert!(target.transfer_service.node.chunks.repair_queue().is_lost(first_chunk(&target)));
+    assert_eq!(read(&target, CHUNK_BYTES..len).await, Ok(second_block));
+    read(&target, 0..1).await.expect_err("lost");
 }
 
 #[tokio::test]

@@ -313,7 +313,7 @@ impl RestoreObjects {
             let [cell_client] = task_context.cell_clients()?;
             let mut outcome = RestoreOutcome::default();
             let (repository, chain) = self.chain.open(&task_context.env).await.map_err(to_declined_error)?;
-            let reader = BackupReader::new(&repository, &chain, cell_client, task_context.throttle.clone(), true);
+            let reader = BackupReader::new(&repository, &chain, cell_client, task_context.throttle.clone(), false);
             let progress = |outcome: &RestoreOutcome| (task_context.report_progress)(RestoreState::progress(outcome));
             let result = reader.restore_objects(&self.selection, restores_object_locks, &mut outcome, &progress).await;
             let state = RestoreState { outcome, has_found_damage: reader.has_found_damage(), damaged_blobs: None };

@@ -361,8 +361,8 @@ impl Chain {
     }
 
     /// Reads the chunk with the given index and length from a blob that starts at `blob_offset`. `pack_files` must list
-    /// all pack files of the chain. The chunk is empty if the backup skipped it. In a signed chain, its
-    /// signature takes the place of its checksum.
+    /// all pack files of the chain. Returns the chunk's [remains](Chunk::remains) if the backup skipped it. In a signed
+    /// chain, its signature takes the place of its checksum.
     pub(super) async fn read_chunk(
         &self,
         repository: &BackupRepository,
@@ -381,17 +381,20 @@ impl Chain {
         let ciphertext = read_range(repository, &file, start..start + u64::from(len) + overhead).await?;
 
         let decrypt = |label: &str| self.cipher.decrypt(label, &ciphertext);
-        let (record, kept_len) = match decrypt(&format!("chunk {offset}")) {
-            Some(record) => (Some(record), len as usize),
-            None => (decrypt(&super::repair::skipped_chunk_label(offset)), 0),
+        let (record, is_skipped) = match decrypt(&format!("chunk {offset}")) {
+            Some(record) => (Some(record), false),
+            None => (decrypt(&super::repair::skipped_chunk_label(offset)), true),
         };
         let record = record.filter(|record| record.len() == len as usize + signature_len);
         let record = record.ok_or_else(|| damaged_error(&file))?;
 
-        let bytes = record.slice(..kept_len);
-        Ok(match record[len as usize..].try_into() {
-            Ok(signature) => Chunk { bytes, checksum: u64::from_be_bytes(signature) },
-            Err(_) => Chunk::new(bytes),
+        let bytes = record.slice(..len as usize);
+        let signature = record[len as usize..].try_into().ok().map(u64::from_be_bytes);
+        Ok(match (signature, is_skipped) {
+            (Some(checksum), false) => Chunk { bytes, checksum },
+            (Some(checksum), true) => Chunk { checksum, ..Chunk::from_remains(&bytes) },
+            (None, false) => Chunk::new(bytes),
+            (None, true) => Chunk::from_remains(&bytes),
         })
     }
 }

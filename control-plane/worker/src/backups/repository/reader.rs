@@ -52,7 +52,7 @@ pub struct BackupReader<'r> {
     throttle: Throttle,
     has_found_damage: AtomicBool,
     /// Whether to treat a chunk that was left out of the backup, because it was damaged in the cell, as an error. If
-    /// false, the object is restored without that chunk.
+    /// false, the cell gets the chunk's remains.
     requires_all_chunks: bool,
 }
 
@@ -112,10 +112,10 @@ impl<'r> BackupReader<'r> {
         self.has_found_damage.load(Ordering::Relaxed)
     }
 
-    async fn read_chunk(&self, blob_and_offset: (Blob, u64), chunk: (u32, u32)) -> Result<Chunk, BackupError> {
-        let chunk = self.chain.read_chunk(self.repository, &self.pack_files, blob_and_offset, chunk).await;
+    async fn read_chunk(&self, blob_and_offset: (Blob, u64), (index, len): (u32, u32)) -> Result<Chunk, BackupError> {
+        let chunk = self.chain.read_chunk(self.repository, &self.pack_files, blob_and_offset, (index, len)).await;
         self.has_found_damage.fetch_or(matches!(chunk, Err(BackupError::Damaged { .. })), Ordering::Relaxed);
-        if self.requires_all_chunks && chunk.as_ref().is_ok_and(Chunk::is_unrecoverable_placeholder) {
+        if self.requires_all_chunks && chunk.as_ref().is_ok_and(|chunk| chunk.remains(len).is_some()) {
             let reason = "not in the backup, because it was damaged when the backup was made".into();
             return Err(BackupError::Damaged { file: "the object".into(), reason });
         }
@@ -125,26 +125,28 @@ impl<'r> BackupReader<'r> {
     /// Makes a call to the cell, and then sends the page's chunks that the cell requests in its response.
     async fn call_and_send_chunks(&self, page: &MetadataPage, call: &Call) -> Result<AccountStatus, BackupError> {
         let cell_client = self.cell_client.independent_clone();
-        self.send_chunks(page, &cell_client, cell_client.call(call).await?).await
+        self.send_chunks(page, &cell_client, cell_client.call(call).await?, &AtomicBool::default()).await
     }
 
     /// Sends the chunks that the cell requested in `receipt`. `cell_client` must be connected to the node that returned
-    /// the receipt.
+    /// the receipt. Sets `has_skipped_chunk` if the backup has only the remains of one of the chunks.
     async fn send_chunks(
         &self,
         page: &MetadataPage,
         cell_client: &CellClient,
         receipt: ImportReceipt,
+        has_skipped_chunk: &AtomicBool,
     ) -> Result<AccountStatus, BackupError> {
         let read_error = Mutex::new(None);
-        let read = |blob: Blob, chunk| {
+        let read = |blob: Blob, (index, len): (u32, u32)| {
             let read_error = &read_error;
             let blob_and_offset = page.header.blobs.iter().find(|(candidate, _)| candidate.id == blob.id).copied();
             async move {
                 let blob_and_offset = blob_and_offset
                     .ok_or_else(|| TransferFailure::Permanent("a blob is missing from a page of the backup".into()))?;
-                self.read_chunk(blob_and_offset, chunk)
+                self.read_chunk(blob_and_offset, (index, len))
                     .await
+                    .inspect(|chunk| _ = has_skipped_chunk.fetch_or(chunk.remains(len).is_some(), Ordering::Relaxed))
                     .map_err(|error| TransferFailure::Transient(read_error.lock().insert(error).to_string()))
             }
             .boxed()
@@ -356,7 +358,14 @@ impl<'r> BackupReader<'r> {
 
             match response {
                 RestoreObjectOutcome::Storing(receipt) => {
-                    return self.send_chunks(page, &cell_client, receipt).await.map(|_| Ok(object.size));
+                    let has_skipped_chunk = AtomicBool::default();
+                    return match self.send_chunks(page, &cell_client, receipt, &has_skipped_chunk).await {
+                        // The cell refuses the remains of a chunk if the object needs a lost block.
+                        Err(BackupError::Refused(reason)) if has_skipped_chunk.load(Ordering::Relaxed) => {
+                            Ok(Err(format!("{reason}; the backup lacks data that was damaged when it was made")))
+                        }
+                        result => result.map(|_| Ok(object.size)),
+                    };
                 }
                 RestoreObjectOutcome::Skipped(reason) => return Ok(Err(reason)),
                 RestoreObjectOutcome::Intact { next, bytes } => {

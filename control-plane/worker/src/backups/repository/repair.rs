@@ -210,12 +210,12 @@ async fn read_intact_chunk(
     let pack_files: Vec<_> = chain.pack_files().collect();
     match chain.read_chunk(repository, &pack_files, stored_blob, (name.index, name.len)).await {
         Err(BackupError::Damaged { .. }) => Ok(None),
-        chunk => Ok(Some(chunk?).filter(|chunk| !chunk.is_unrecoverable_placeholder())),
+        chunk => Ok(Some(chunk?).filter(|chunk| chunk.remains(name.len).is_none())),
     }
 }
 
-/// Returns the label that is authenticated when a placeholder is encrypted for a chunk that a backup had to skip. The
-/// placeholder contains zeros of the chunk's length, so that later chunks keep their offsets.
+/// Returns the label that is authenticated with the remains of a chunk that a backup had to skip. They have the chunk's
+/// length, so that later chunks keep their offsets.
 pub(super) fn skipped_chunk_label(offset: u64) -> String {
     format!("skipped chunk {offset}")
 }

@@ -102,7 +102,7 @@ async fn check_skipped_chunks(chain: &Chain, cell_client: &CellClient) -> Result
 
     for (blob, index, len) in skipped {
         match cell_client.read_chunk(blob, (index, len)).await {
-            Ok(chunk) if chunk.is_unrecoverable_placeholder() => {}
+            Ok(chunk) if chunk.remains(len).is_some() => {}
             Ok(_) => {
                 return Err(BackupError::Refused("a chunk that the previous backup lacks is readable again".into()));
             }
@@ -129,7 +129,7 @@ async fn read_chunk(
         false => (cell_client.call(&call).await?, None),
     };
 
-    if chunk.is_intact() || chunk.is_unrecoverable_placeholder() {
+    if chunk.is_intact_or_remains(len) {
         return Ok((chunk, signature));
     }
     Err(TransferFailure::Transient("a chunk was corrupted in transit".into()))
@@ -316,13 +316,14 @@ impl<'w> Writer<'w> {
 
             let offset = self.pack_offset + self.pack.len() as u64;
             offsets.entry(blob.id).or_insert(offset);
-            if chunk.is_unrecoverable_placeholder() && self.summary.skipped_chunks.len() < SKIPPED_CHUNKS_MAX {
+            let remains = chunk.remains(len);
+            if remains.is_some() && self.summary.skipped_chunks.len() < SKIPPED_CHUNKS_MAX {
                 self.summary.skipped_chunks.push((blob.id, index, len));
             }
 
-            let (label, plaintext) = match chunk.is_unrecoverable_placeholder() {
-                true => (super::repair::skipped_chunk_label(offset), vec![0; len as usize].into()),
-                false => (format!("chunk {offset}"), chunk.bytes.clone()),
+            let (label, plaintext) = match remains {
+                Some(remains) => (super::repair::skipped_chunk_label(offset), remains),
+                None => (format!("chunk {offset}"), chunk.bytes.clone()),
             };
 
             let plaintext = match signature {
