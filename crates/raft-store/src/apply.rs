@@ -221,6 +221,7 @@ pub(crate) fn apply_batch(
 
     // Write only the final value of each row, because nearly every command changes the same few counter rows.
     let mut write_batch = database.new_batch();
+    store.add_pending_time(database, &mut write_batch)?;
     for (family, keys) in overlay.deleted_ranges() {
         database.delete_range(&mut write_batch, *family, keys)?;
     }

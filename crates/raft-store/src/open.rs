@@ -92,9 +92,10 @@ pub(crate) async fn open(
 ) -> Result<ReplicaInner, OpenError> {
     let expelled_nodes = ExpelledNodes::load(&config.dir, config.node_id.0).map_err(open_error("the EXPELLED file"))?;
     let peer_rpc = PeerRpc::new(backend.client, expelled_nodes);
-    let trusted_time = TrustedTimeKeeper::new(TrustedTimeStorage::new(&config.dir, &backend.medium), env.clone());
+    let time_storage = TrustedTimeStorage::new(&config.dir, &backend.medium);
     let DataDirectory { store, checkpoints, log, log_end_position: log_end, incarnation, rebuild_failed, lock } =
         DataDirectory::open(&config, &*machine, &peer_rpc, &env, backend.medium).await?;
+    let trusted_time = TrustedTimeKeeper::new(time_storage, Arc::clone(&store.pending_time), env.clone());
 
     let node = config.node_id.0;
     let log_pins = Arc::new(LogPins::new(env.clock.clone(), config.resources.pinned_log_entries_max));

@@ -1,6 +1,7 @@
 """A clock that has jumped makes nothing expire until it is confirmed."""
 
 import datetime
+from pathlib import Path
 
 import pytest
 from support.errors import DENIED, error
@@ -50,8 +51,13 @@ def test_server_holds_locks_and_lifecycle_rules_until_its_clock_is_confirmed(ser
         account.s3.put_object(Bucket="logs", Key=key, Body=b"log")
 
     server.env = clock_variables(100)
-    for _ in range(2):
+    for loses_saved_times in (False, False, True):
         server.stop()
+        if loses_saved_times:
+            files = list(Path(server.data).rglob("TRUSTED_TIME"))
+            assert files
+            for file in files:
+                file.unlink()
         server.start()
         check_locks_hold(server, account, version)
 

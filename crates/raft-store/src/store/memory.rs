@@ -9,11 +9,11 @@ use super::{
     AppliedState, DamageMarker,
     engine::OpenMode,
     files::DeletableDir,
-    rocks::{APPLIED_LOG_ID_KEY, FORMAT_VERSION_KEY, INTERNAL_FAMILY_NAME, MEMBERSHIP_KEY, decode, encode},
+    rocks::{APPLIED_LOG_ID_KEY, FORMAT_VERSION_KEY, INTERNAL_FAMILY, MEMBERSHIP_KEY, decode, encode},
 };
 use crate::{
     format_version::BASE_FORMAT_VERSION,
-    machine::{Mutation, StateColumnFamily, StateReader, StoreError},
+    machine::{Mutation, StateReader, StoreError},
     memory::{MemoryDisk, MemoryStore},
     types::{LogId, StoredMembership},
 };
@@ -26,9 +26,6 @@ use std::{
 
 const STATE_FILE: &str = "STATE";
 const DATABASE_NUMBER_FILE: &str = "LIVE";
-/// This crate's internal column family. Its index is above those of all families of a state machine.
-const INTERNAL_FAMILY: StateColumnFamily =
-    StateColumnFamily { index: u8::MAX, name: INTERNAL_FAMILY_NAME, has_large_values: false, is_listed: false };
 
 /// An open database in memory.
 pub(crate) struct MemoryDatabase {

@@ -32,6 +32,7 @@ mod options;
 mod overlay;
 mod rocks;
 mod row_cache;
+mod time_copy;
 pub(crate) mod verify;
 mod view;
 
@@ -39,6 +40,7 @@ pub(crate) use damage_marker::DamageMarker;
 pub use engine::StoreMemoryUsage;
 pub(crate) use engine::{Database, OpenMode, WriteStallPolicy};
 pub(crate) use overlay::{Overlay, OwnedOverlay};
+pub(crate) use time_copy::PendingTime;
 pub use view::{SharedState, View};
 
 use crate::{
@@ -80,6 +82,7 @@ pub(crate) struct Store {
     format_version: AtomicU8,
     pub mutation_digests: Mutex<crate::mutation_digests::MutationDigests>,
     pub observers: RwLock<Vec<Arc<dyn StateObserver>>>,
+    pub pending_time: PendingTime,
 }
 
 /// The last log id, the membership and the format version that a database has applied.
@@ -132,6 +135,7 @@ impl Store {
         Ok(Self {
             mutation_digests: Mutex::default(),
             observers: RwLock::default(),
+            pending_time: PendingTime::default(),
             dir,
             families,
             cache_bytes,

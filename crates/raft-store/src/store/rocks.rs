@@ -31,6 +31,9 @@ use std::{
 
 /// This crate's internal column family. No state machine may use this name.
 pub(super) const INTERNAL_FAMILY_NAME: &str = "_replica";
+/// Its index is above those of all families of a state machine.
+pub(super) const INTERNAL_FAMILY: StateColumnFamily =
+    StateColumnFamily { index: u8::MAX, name: INTERNAL_FAMILY_NAME, has_large_values: false, is_listed: false };
 pub(super) const APPLIED_LOG_ID_KEY: &[u8] = b"applied";
 pub(super) const MEMBERSHIP_KEY: &[u8] = b"membership";
 pub(super) const FORMAT_VERSION_KEY: &[u8] = b"version";

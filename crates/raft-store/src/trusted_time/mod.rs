@@ -1,8 +1,9 @@
 //! Keeps the node's [trusted time](bulkhead_model::clock): restores it at startup, saves it, and compares it with that
 //! of the other members.
 //!
-//! The time is saved outside the replicated state, so it does not depend on the data format. Downtime counts as a jump,
-//! because the trusted time continues from the saved value. A failure to save can only make that value older.
+//! The time is saved outside the replicated state, so it does not depend on the data format: in a file, and with the
+//! next applied entry also in the database. Downtime counts as a jump, because the trusted time continues from the
+//! saved value. A failure to save can only make that value older.
 
 mod storage;
 
@@ -12,6 +13,7 @@ use crate::{
     PeerStatusExchange, Replica,
     limits::{TRUSTED_TIME_CHECK_INTERVAL, TRUSTED_TIME_SAVE_INTERVAL},
     network::wire,
+    store::PendingTime,
 };
 use bulkhead_model::{NodeId, Timestamp, clock::ClockReport, text};
 use bulkhead_service::Env;
@@ -23,6 +25,7 @@ use tokio::time::Instant;
 
 pub(crate) struct TrustedTimeKeeper {
     storage: TrustedTimeStorage,
+    pending_copy: PendingTime,
     env: Env,
     /// Held during a save, so that an older value cannot overwrite a newer one.
     save_lock: tokio::sync::Mutex<()>,
@@ -35,7 +38,14 @@ impl Replica {
     /// command in the state. Must be called before anything reads the expiry time, and before [`Replica::peer_api`].
     pub async fn keep_trusted_time(&self, stored_time: Timestamp) {
         let keeper = Arc::clone(&self.inner.trusted_time);
-        keeper.restore(stored_time).await;
+        let copy = self.inner.store.trusted_time_copy().map_or_else(
+            |error| {
+                tracing::error!(%error, "cannot read the copy of the trusted time");
+                SavedState::Damaged
+            },
+            |copy| copy.map_or(SavedState::Missing, SavedState::Intact),
+        );
+        keeper.restore(copy, stored_time).await;
         self.add_peer_status_exchange(Arc::<TrustedTimeKeeper>::clone(&keeper));
         let task = self.inner.stop_token.clone().run_until_cancelled_owned(keeper.run(stored_time));
         self.inner.env.tasks.spawn("replica.trusted_time", task.map(drop));
@@ -56,19 +66,27 @@ impl Replica {
 }
 
 impl TrustedTimeKeeper {
-    pub fn new(storage: TrustedTimeStorage, env: Env) -> Arc<Self> {
-        Arc::new(Self { storage, env, save_lock: tokio::sync::Mutex::default(), peer_reports: Mutex::default() })
+    pub fn new(storage: TrustedTimeStorage, pending_copy: PendingTime, env: Env) -> Arc<Self> {
+        Arc::new(Self {
+            storage,
+            pending_copy,
+            env,
+            save_lock: tokio::sync::Mutex::default(),
+            peer_reports: Mutex::default(),
+        })
     }
 
-    async fn restore(&self, stored_time: Timestamp) {
+    async fn restore(&self, copy: SavedState, stored_time: Timestamp) {
         let clock = &self.env.clock;
-        match self.storage.load(&self.env.tasks).await {
-            SavedState::Intact(saved) => clock.set_trusted_time(saved.time, saved.tracked_since),
-            SavedState::Damaged if stored_time > Timestamp::default() => {
+        match (self.storage.load(&self.env.tasks).await, copy) {
+            (SavedState::Intact(saved), _) | (_, SavedState::Intact(saved)) => {
+                clock.set_trusted_time(saved.time, saved.tracked_since);
+            }
+            (SavedState::Damaged, _) | (_, SavedState::Damaged) if stored_time > Timestamp::default() => {
                 tracing::warn!("the saved trusted time is unreadable; using the time of the last change instead");
                 clock.set_trusted_time(stored_time, stored_time);
             }
-            SavedState::Damaged | SavedState::Missing => self.start_if_new(stored_time),
+            (SavedState::Damaged | SavedState::Missing, _) => self.start_if_new(stored_time),
         }
     }
 
@@ -112,7 +130,9 @@ impl TrustedTimeKeeper {
     async fn save(&self) -> io::Result<()> {
         let _saving = self.save_lock.lock().await;
         let Some(ClockReport { trusted_time, tracked_since, .. }) = self.env.clock.report() else { return Ok(()) };
-        self.storage.save(SavedTime { time: trusted_time, tracked_since }, &self.env.tasks).await
+        let saved = SavedTime { time: trusted_time, tracked_since };
+        *self.pending_copy.lock() = Some(saved);
+        self.storage.save(saved, &self.env.tasks).await
     }
 }
 

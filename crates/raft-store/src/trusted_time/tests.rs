@@ -11,10 +11,19 @@ fn day(number: u64) -> Timestamp {
 
 /// Starts a process whose clock shows `clock_time`.
 async fn start(dir: &Path, clock_time: Timestamp, stored_time: Timestamp) -> Arc<TrustedTimeKeeper> {
+    start_with_copy(dir, SavedState::Missing, clock_time, stored_time).await
+}
+
+async fn start_with_copy(
+    dir: &Path,
+    copy: SavedState,
+    clock_time: Timestamp,
+    stored_time: Timestamp,
+) -> Arc<TrustedTimeKeeper> {
     let env = Env::for_tests(1);
     env.clock.set_manual_time(clock_time);
-    let keeper = TrustedTimeKeeper::new(TrustedTimeStorage::new(dir, &StorageMedium::Files), env);
-    keeper.restore(stored_time).await;
+    let keeper = TrustedTimeKeeper::new(TrustedTimeStorage::new(dir, &StorageMedium::Files), Arc::default(), env);
+    keeper.restore(copy, stored_time).await;
     keeper.save().await.expect("the directory is writable");
     keeper
 }
@@ -66,6 +75,18 @@ async fn damaged_file_does_not_make_a_jump_trusted() {
     fs::write(&file, "").expect("writable");
     assert_eq!(jump(&*start(dir.path(), day(100), day(1)).await), Some((day(100), day(1))), "none is left");
     assert_eq!(jump(&*start(dir.path(), day(100), day(100)).await), Some((day(100), day(1))), "it was written again");
+}
+
+#[tokio::test(start_paused = true)]
+async fn lost_file_does_not_make_a_jump_trusted() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let first_start = start(dir.path(), day(50), day(0)).await;
+    assert_eq!(jump(&first_start), None, "the data is from a release that kept no trusted time");
+
+    let copy = first_start.pending_copy.lock().expect("a save also updates the copy");
+    fs::remove_file(dir.path().join("TRUSTED_TIME")).expect("the file exists");
+    let keeper = start_with_copy(dir.path(), SavedState::Intact(copy), day(100), day(100)).await;
+    assert_eq!(jump(&keeper), Some((day(100), day(50))));
 }
 
 #[tokio::test(start_paused = true)]
