@@ -397,9 +397,7 @@ async fn open_stores(
     let mut store_config = chunk_store_config(config.file.node, sizes);
     let index_config = replica_config(config, sizes, transport);
     let state_machine = Arc::new(
-        IndexStateMachine::new(config.blueprint.capacity.clone())
-            .with_erasure(config.blueprint.erasure_config())
-            .with_standalone(config.blueprint.is_standalone()),
+        IndexStateMachine::new(config.blueprint.capacity.clone()).with_erasure(config.blueprint.erasure_config()),
     );
     let client = || Client::new(Some(&config.peer_token), transport.client_config());
     let peers = Arc::new(PeerClient::new(client(), env.clock.clone()));

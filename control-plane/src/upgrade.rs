@@ -12,7 +12,7 @@ pub const DECLARATIONS: Gate = Gate::directory_format(14);
 /// The directory records why a job that maintains the backup target keeps failing.
 pub const TARGET_JOB_ERRORS: Gate = Gate::directory_format(14);
 
-/// The directory's time can be set back, and restrictions keep their order when it is.
+/// Commands carry an expiry time. The directory's time can be set back, and restrictions keep their order when it is.
 pub const TIME_CORRECTION: Gate = Gate::directory_format(14);
 
 /// The directory records its claims of the backup target. Until then, a control plane of one node keeps them in a file.

@@ -54,6 +54,8 @@ pub struct ChangeSet<'a> {
     /// Whether the command must not impose or lift restrictions as a side effect. This is set for commands that only
     /// copy existing state from cells or a snapshot.
     pub skips_derived_restrictions: bool,
+    /// The expiry time of the proposer, if the format honours it.
+    pub expiry_time: Option<Timestamp>,
     counters: Counters,
     initial_counters: Counters,
     caller: Option<String>,
@@ -83,6 +85,7 @@ impl<'a> ChangeSet<'a> {
             counters,
             initial_counters: counters,
             caller,
+            expiry_time: (format_version >= super::format::V14).then(|| envelope.expiry_time.unwrap_or(envelope.time)),
             audit_action_name,
             mutations: Vec::new(),
         })

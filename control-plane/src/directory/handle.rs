@@ -89,7 +89,11 @@ impl Directory {
     async fn replicate(&self, command: Proposal) -> Result<CommandResult, DirectoryError> {
         let deadline = self.env.clock.now() + DIRECTORY_TIMEOUT;
         self.wait_for_format(command.format_version, deadline).await;
-        let envelope = command.encode(self.env.clock.wall_time(), Some(caller::current_name()));
+        let time = self.env.clock.wall_time();
+        let expiry_time = self.expiry_time();
+        let sends_expiry_time = bulkhead_model::clock::ClockJump::between(time, expiry_time).is_some()
+            && crate::upgrade::TIME_CORRECTION.is_open_at(self.replica.format_version());
+        let envelope = command.encode(time, Some(caller::current_name()), sends_expiry_time.then_some(expiry_time));
         let outcome = match self.replica.propose(envelope.into(), deadline).await {
             Ok(outcome) => outcome,
             Err(ProposeError::NotExecuted(reason)) => return Err(DirectoryError::Unavailable(reason)),
@@ -99,6 +103,11 @@ impl Directory {
 
         self.change_notify.notify_waiters();
         format::decode::<CommandOutcome>(&outcome).map_err(StoreError::from)?.map_err(DirectoryError::Rejected)
+    }
+
+    /// The time by which this node lets things expire.
+    pub fn expiry_time(&self) -> Timestamp {
+        self.env.clock.expiry_time()
     }
 
     /// Records deletions as tombstones. Without a tombstone, copies of the deleted data in other cells are not deleted.

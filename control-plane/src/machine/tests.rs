@@ -52,7 +52,7 @@ impl DirectoryFixture {
     }
 
     pub fn apply(&mut self, command: impl Into<Proposal>) -> CommandOutcome {
-        let envelope = command.into().encode(self.time, self.caller.clone());
+        let envelope = command.into().encode(self.time, self.caller.clone(), None);
         let apply_output = DirectoryMachine.apply(&self.store, &envelope).expect("a readable directory");
         let outcome: CommandOutcome = format::decode(&apply_output.outcome).expect("an outcome");
         assert!(outcome.is_ok() || apply_output.mutations.is_empty(), "a rejected command changes nothing");

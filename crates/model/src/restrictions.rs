@@ -24,7 +24,7 @@ const ENTRY_BYTES: usize = 128;
 const INDIRECT_DENIALS_PER_KIND_MAX: usize = 200;
 /// How long the entries for revoked sessions and share links are kept. It exceeds the lifetime of any session or share
 /// link.
-const SESSION_REVOCATION_RETENTION: Duration = Duration::from_hours(8 * 24);
+pub const SESSION_REVOCATION_RETENTION: Duration = Duration::from_hours(8 * 24);
 /// How long the entries for revoked host keys are kept. It exceeds the lifetime of a host's certificate.
 pub const HOST_KEY_REVOCATION_RETENTION: Duration = Duration::from_hours(400 * 24);
 
@@ -306,13 +306,14 @@ impl Restrictions {
         if is_imposed { self.impose(restriction, now) } else { self.lift(restriction) }
     }
 
-    /// Combines two copies of the restrictions, and limits the size of the result.
+    /// Combines two copies of the restrictions, and limits the size of the result. No entry expires.
     #[must_use]
     pub fn merge(&self, other: &Self) -> Self {
-        self.merge_at(other, None)
+        self.merge_at(other, Some(Timestamp::default()))
     }
 
-    /// Like [`Self::merge`], but a revocation that is dated far ahead of `expiry_time` makes no older entry expire.
+    /// Like [`Self::merge`], but drops the revocations that had expired at the last revocation, or at `expiry_time` if
+    /// that is much earlier. With `None`, a date from a wrong clock drops them too, as it does in the floor's formats.
     #[must_use]
     pub fn merge_at(&self, other: &Self, expiry_time: Option<Timestamp>) -> Self {
         let mut merged = self.clone();
@@ -324,30 +325,22 @@ impl Restrictions {
         merged
     }
 
-    /// Like [`Self::merge_at`], where no expiry time is known. The longest pause between entries may be a jump of the
-    /// clock, so it does not count towards their age.
-    #[must_use]
-    pub fn merge_without_clock(&self, other: &Self) -> Self {
-        let entries = || self.entries().chain(other.entries());
-        let expiring = entries().filter(|(restriction, _)| restriction.retention().is_some());
-        let oldest = expiring.map(|(_, entry)| entry.imposed_at).min();
-
-        let mut times: Vec<_> = entries().map(|(_, entry)| entry.imposed_at).collect();
-        times.retain(|time| Some(*time) >= oldest);
-        times.sort_unstable();
-        let longest_pause = times.iter().zip(times.iter().skip(1)).map(|(before, after)| after.0 - before.0).max();
-        self.merge_at(other, times.last().map(|latest| Timestamp(latest.0 - longest_pause.unwrap_or(0))))
-    }
-
     /// Whether a merge may have dropped the revocation of a session that was issued at this time.
     pub fn may_have_dropped_revocation(&self, issued_at: Timestamp) -> bool {
         issued_at.plus(SESSION_REVOCATION_RETENTION) < self.last_revocation_at()
     }
 
-    /// Returns the entries that a merge would add to `base` or change in it.
+    /// Returns the entries that a merge would add to `base` or change in it, except those that any copy may have
+    /// dropped as expired. This compares copies. To find the entries to store, use [`Self::newer_than_at`].
     #[must_use]
     pub fn newer_than(&self, base: &Self) -> Self {
-        base.merge(self).filter(|restriction, entry| base.get(restriction) != Some(entry))
+        self.newer_than_at(base, None)
+    }
+
+    /// Returns the entries that [`Self::merge_at`] would add to `base` or change in it.
+    #[must_use]
+    pub fn newer_than_at(&self, base: &Self, expiry_time: Option<Timestamp>) -> Self {
+        base.merge_at(self, expiry_time).filter(|restriction, entry| base.get(restriction) != Some(entry))
     }
 
     /// Like `newer_than`, but also includes the restrictions that a merge would evict, if they were imposed during a
@@ -492,17 +485,17 @@ mod tests {
     }
 
     #[test]
-    fn revocation_expires_with_time_but_not_by_one_jump() {
-        let host_key = Restriction::RevokedHostKey("digest".into());
+    fn revocation_expires_by_the_expiry_time_but_not_by_a_jump() {
         let day = |number: u64| Timestamp(0).plus(Duration::from_hours(24 * number));
-        let mut stored = Restrictions::default();
-        stored.impose(host_key.clone(), day(1));
+        for revocation in [Restriction::RevokedHostKey("host".into()), Restriction::RevokedOperatorSession("me".into())]
+        {
+            let mut before = Restrictions::default();
+            before.impose(revocation.clone(), day(1));
+            let during = suspension_history(&[(true, day(3_000).0)]);
 
-        for (number, expected) in [(2, Some(true)), (3_000, Some(true)), (3_300, Some(true)), (3_500, None)] {
-            let mut added = Restrictions::default();
-            added.impose(Restriction::RevokedOperatorToken(number.to_string()), day(number));
-            stored = stored.merge_without_clock(&added);
-            assert_eq!(stored.is_imposed(&host_key), expected, "day {number}");
+            assert_eq!(before.merge(&during).is_imposed(&revocation), Some(true));
+            assert_eq!(before.newer_than_at(&during, Some(day(2))), before);
+            assert_eq!(before.merge_at(&during, Some(day(3_000))), during);
         }
     }
 

@@ -63,6 +63,9 @@ class Tenant:
         lock = {"ObjectLockMode": "COMPLIANCE", "ObjectLockRetainUntilDate": in_days(30)}
         return self.s3.put_object(Bucket="records", Key="k", **lock)["VersionId"]
 
+    def session(self):
+        return client(self.account, self.account.client("sts").get_session_token()["Credentials"])
+
     def write_during_jump(self):
         wait("a write", lambda: self.s3.put_object(Bucket="records", Key="k"))
         self.put("changed", b"during")
@@ -133,7 +136,7 @@ def test_session_from_a_jump_does_not_work_again_on_its_date(server):
     tenant = Tenant(server)
     with clock_ahead(server, 100):
         tenant.write_during_jump()
-        session = client(tenant.account, tenant.account.client("sts").get_session_token()["Credentials"])
+        session = tenant.session()
         assert read(session, "data", "new") == b"during"
 
     server.start()
@@ -164,18 +167,27 @@ def test_server_that_the_last_release_left_in_the_future_is_repaired(server):
     server.start()
     tenant = Tenant(server)
     back_up(server, tenant.account)
+    earlier_session = tenant.session()
+    iam = tenant.account.client("iam")
+    iam.create_user(UserName="ann")
+    key = iam.create_access_key(UserName="ann")["AccessKey"]["AccessKeyId"]
     # The certificate that this issues is not valid yet when the clock returns.
     with clock_ahead(server, 300):
         tenant.write_during_jump()
+        # This makes the old format drop the revocations of all earlier sessions.
+        iam.delete_access_key(UserName="ann", AccessKeyId=key)
         back_up(server, tenant.account)
 
     server.programs = new
     server.start()
     wait("the confirmation", lambda: server.run("clock", "confirm"))
     wait("the report", lambda: "stored time" in server.run("health", check=False).stdout)
+    sessions = [earlier_session, tenant.session()]
+    assert [read(session, "data", "new") for session in sessions] == ["InvalidToken", b"during"]
     server.run("rollout", "finish")
 
     tenant.check_dates_locks_and_queue()
+    assert [read(session, "data", "new") for session in sessions] == ["InvalidToken", b"during"]
     wait_for_backup_dated_now(server)
     after = moment()
     tenant.put("changed", b"after")

@@ -77,7 +77,6 @@ use transaction::Transaction;
 pub struct IndexStateMachine {
     capacity: Capacity,
     erasure: Option<ErasureConfig>,
-    is_standalone: bool,
 }
 
 /// The reason why the execution of a command ended early.
@@ -112,7 +111,7 @@ pub(crate) type ApplyResult<T = CommandResponse> = Result<T, ApplyError>;
 impl IndexStateMachine {
     /// Creates an index that rejects growth beyond `capacity`, which must be the same on every node of the cell.
     pub fn new(capacity: Capacity) -> Self {
-        Self { capacity, erasure: None, is_standalone: false }
+        Self { capacity, erasure: None }
     }
 
     /// Enables queueing of blobs for erasure coding. `erasure` must be the same on every node, from the cell's first
@@ -120,12 +119,6 @@ impl IndexStateMachine {
     #[must_use]
     pub fn with_erasure(self, erasure: Option<ErasureConfig>) -> Self {
         Self { erasure, ..self }
-    }
-
-    /// Sets whether this is the index of a standalone server, which never has another replica.
-    #[must_use]
-    pub fn with_standalone(self, is_standalone: bool) -> Self {
-        Self { is_standalone, ..self }
     }
 
     fn run(
@@ -145,7 +138,6 @@ impl IndexStateMachine {
         transaction.cell_format = format_version;
         transaction.request_details = envelope.request_details;
         transaction.erasure = self.erasure;
-        transaction.is_standalone = self.is_standalone;
         transaction.may_have_stale_time = envelope.proposed_at.0 == 0;
         let known_proposal_time = Some(envelope.proposed_at).filter(|time| time.0 > 0);
         transaction.proposer_expiry_time =

@@ -33,8 +33,6 @@ pub(crate) struct Transaction<'a> {
     pub may_have_stale_time: bool,
     /// The expiry time of the node that proposed the command, if it is known and the cell's format honours it.
     pub proposer_expiry_time: Option<Timestamp>,
-    /// Whether the index has no other replicas.
-    pub is_standalone: bool,
     /// Whether the command has only moved bytes to other blobs or changed storage classes, so that losing it in a
     /// failover loses no tenant write. See
     /// [`FeedEntry::is_storage_maintenance`](crate::feed::FeedEntry::is_storage_maintenance).
@@ -62,7 +60,6 @@ impl<'a> Transaction<'a> {
             version_origin: None,
             may_have_stale_time: false,
             proposer_expiry_time: None,
-            is_standalone: false,
             is_storage_maintenance: false,
             cell_state,
             capacity,

@@ -3,7 +3,11 @@
 
 use super::load;
 use crate::keys;
-use bulkhead_model::{AccountId, Timestamp, clock::is_far_ahead, restrictions::Restriction};
+use bulkhead_model::{
+    AccountId, Timestamp,
+    clock::is_far_ahead,
+    restrictions::{Restriction, SESSION_REVOCATION_RETENTION},
+};
 use bulkhead_raft_store::{StateReader, StoreError};
 
 /// The issuer name that stands for all role sessions that were obtained with a user's temporary credentials.
@@ -36,6 +40,19 @@ pub fn revoked_until(
             stored.state.imposed_at
         }
     }))
+}
+
+/// Returns the latest time that the index may have had in format 15, where revocations expire by the index's time even
+/// if a wrong clock has set it.
+pub fn latest_unguarded_time(view: &dyn StateReader) -> Result<Timestamp, StoreError> {
+    let state = keys::meta::cell_state().get(view)?.unwrap_or_default();
+    Ok(state.dates.time_before_first_jump.unwrap_or(state.last_applied_at))
+}
+
+/// Whether the index may have dropped a revocation that was dated `since` or later, while it had format 15.
+pub fn may_have_dropped(view: &dyn StateReader, account: AccountId, since: Timestamp) -> Result<bool, StoreError> {
+    Ok(since.plus(SESSION_REVOCATION_RETENTION) < latest_unguarded_time(view)?
+        && load(view, account)?.may_have_dropped_revocation(since))
 }
 
 pub fn is_revoked(

@@ -88,9 +88,13 @@ pub struct Session {
     /// The session is valid only as long as that key. Encoded after `link_created_at`.
     #[serde(skip)]
     pub bound_key_id: Option<AccessKeyId>,
-    /// The earlier time, if the token was issued during a jump of the clock. Encoded last.
+    /// The earlier time, if the token was issued during a jump of the clock. Encoded after `bound_key_id`.
     #[serde(skip)]
     pub(super) issued_in_jump_at: Option<Timestamp>,
+    /// The index's [unguarded time](session_revocation::latest_unguarded_time) when the token was issued, if that was
+    /// in the future. Encoded last.
+    #[serde(skip)]
+    pub(super) unguarded_time: Option<Timestamp>,
 }
 
 /// The credentials with which a role is assumed.
@@ -151,6 +155,7 @@ impl Session {
             link_created_at: None,
             bound_key_id: None,
             issued_in_jump_at: None,
+            unguarded_time: None,
         }
     }
 
@@ -177,7 +182,8 @@ impl Session {
         let (source_access_key_id, rest) = decode_if_present(!rest.is_empty(), rest)?;
         let (link_created_at, rest) = decode_if_present(!rest.is_empty(), rest)?;
         let (bound_key_id, rest) = decode_if_present(!rest.is_empty(), rest)?;
-        let (issued_in_jump_at, _) = decode_if_present(!rest.is_empty(), rest)?;
+        let (issued_in_jump_at, rest) = decode_if_present(!rest.is_empty(), rest)?;
+        let (unguarded_time, _) = decode_if_present(!rest.is_empty(), rest)?;
         Some(Self {
             policy,
             web_identity,
@@ -190,6 +196,7 @@ impl Session {
             link_created_at,
             bound_key_id,
             issued_in_jump_at,
+            unguarded_time,
             ..session
         })
     }
@@ -214,6 +221,11 @@ impl Session {
         if let Some(time) = self.issued_in_jump_at
             && dates::was_set_back_since(view.reader(), time)?
         {
+            return Ok(true);
+        }
+
+        let revocable_since = self.unguarded_time.unwrap_or(self.issued_at());
+        if session_revocation::may_have_dropped(view.reader(), self.account, revocable_since)? {
             return Ok(true);
         }
 
@@ -289,7 +301,8 @@ impl Session {
     }
 
     fn to_token(&self, token_key: &CellKey, rng: &Rng) -> String {
-        let has_last_fields = self.bound_key_id.is_some() || self.issued_in_jump_at.is_some();
+        let has_jump_times = self.issued_in_jump_at.is_some() || self.unguarded_time.is_some();
+        let has_last_fields = self.bound_key_id.is_some() || has_jump_times;
         let encode_base = |format| append_unversioned(self, vec![format]);
         let mut bytes = match (&self.policy, &self.web_identity) {
             policy_and_web_identity if self.purpose != SessionPurpose::General => {
@@ -323,8 +336,8 @@ impl Session {
             if has_last_fields {
                 bytes = append_unversioned(&self.bound_key_id, bytes);
             }
-            if self.issued_in_jump_at.is_some() {
-                bytes = append_unversioned(&self.issued_in_jump_at, bytes);
+            if has_jump_times {
+                bytes = append_unversioned(&(self.issued_in_jump_at, self.unguarded_time), bytes);
             }
         } else if self.source_access_key_id.is_some() {
             bytes = append_unversioned(
@@ -414,6 +427,9 @@ impl IdentityEdit<'_> {
     pub fn issue_credentials(&self, mut session: Session, cell_key: &CellKey) -> Result<IssuedCredentials, OpError> {
         session.expires_at = self.limit_to_caller_expiry(Some(session.expires_at)).unwrap_or(session.expires_at);
         session.issued_in_jump_at = self.earlier_time;
+        let unguarded_time = session_revocation::latest_unguarded_time(self.view.reader())?;
+        session.unguarded_time =
+            bulkhead_model::clock::is_far_ahead(unguarded_time, self.now).then_some(unguarded_time);
         match session.holder {
             SessionHolder::Key(_) => {}
             SessionHolder::Federated { .. } => self.reject_if_key_policy("create federated users")?,
@@ -573,7 +589,13 @@ mod tests {
                 Session { issued_in_jump_at: Some(Timestamp(7)), ..with_issue_time.clone() },
                 9,
                 3,
-                b"\0\0\x01\x09\0\0\0\0\0\x01\x07",
+                b"\0\0\x01\x09\0\0\0\0\0\x01\x07\0",
+            ),
+            (
+                Session { unguarded_time: Some(Timestamp(7)), ..with_issue_time.clone() },
+                9,
+                3,
+                b"\0\0\x01\x09\0\0\0\0\0\0\x01\x07",
             ),
             (with_issue_time, 9, 3, b"\0\0\x01\x09"),
             (tagged, 9, 4, b"\0\0\x01\x09\x01\x01k\x01v\x01\x01k\x01\x01s"),

@@ -3,16 +3,18 @@
 use super::{put_inline, versions::delete_version};
 use bulkhead_cell_index::{
     command::{Command, CommandEnvelope, CommandResponse, ObjectChange, Outcome, Rejection},
+    dates::DateCommand,
     floor_hold::{self, Verdict},
     format,
     record::BucketId,
-    restrictions::{self, RestrictionCommand},
+    restrictions::{self, RestrictionCommand, session_revocation},
     version::{ClientVersionId, Retention, RetentionMode},
 };
 use bulkhead_index_testing::{START_TIME, TestIndex, account, create_object_lock_bucket};
 use bulkhead_model::{
     AccessKeyId, Timestamp,
     restrictions::{Restriction, Restrictions},
+    tagged::Tagged,
 };
 use bulkhead_raft_store::StateMachine as _;
 use std::time::Duration;
@@ -96,34 +98,35 @@ fn proposer_holds_locks_at_the_floor_format() {
 }
 
 #[test]
-fn revocation_from_a_jumped_clock_drops_no_revoked_session() {
-    let session = Restriction::RevokedSession(AccessKeyId::for_user(account(1), 2));
-    let mut before = Restrictions::default();
-    before.impose(session.clone(), day(0));
-    let mut during = Restrictions::default();
-    during.impose(Restriction::Suspension, day(100));
-
-    assert_eq!(before.merge_at(&during, Some(day(0))).is_imposed(&session), Some(true));
-    assert_eq!(before.merge_at(&during, Some(day(100))).is_imposed(&session), None);
-}
-
-#[test]
-fn standalone_index_keeps_revoked_sessions_through_a_jump_at_the_floor_format() {
+fn jump_keeps_a_revocation_or_ends_the_sessions_from_before_it() {
     let session = Restriction::RevokedSession(AccessKeyId::for_user(account(1), 2));
     let deleted_key = Restriction::DeletedKey(AccessKeyId::for_user(account(1), 3));
-    for (is_standalone, expected) in [(true, Some(true)), (false, None)] {
+    let merge = |restriction: &Restriction, time| {
+        let mut added = Restrictions::default();
+        added.impose(restriction.clone(), time);
+        Command::Restriction(account(1), RestrictionCommand::Merge(added))
+    };
+
+    for (version, is_dropped) in [(format::V15, true), (format::V16, false)] {
         let mut test_index = TestIndex::new();
-        let state_machine = test_index.state_machine.clone().with_standalone(is_standalone);
-        for (restriction, time) in [(&session, day(0)), (&deleted_key, day(100))] {
-            let mut added = Restrictions::default();
-            added.impose(restriction.clone(), time);
-            let command = Command::Restriction(account(1), RestrictionCommand::Merge(added));
-            let command = format::encode(&CommandEnvelope::new(time, command));
-            let output = state_machine.apply_at_version(format::V15, &test_index.store, &command);
+        let mut apply = |version, proposed_at, command| {
+            let expiry_time = (version == format::V16).then_some(day(1));
+            let command =
+                format::encode(&CommandEnvelope { expiry_time, ..CommandEnvelope::new(proposed_at, command) });
+            let output = test_index.state_machine.apply_at_version(version, &test_index.store, &command);
             test_index.store.write(output.expect("in-memory read").mutations);
-        }
+
+            [day(0), day(100)].map(|since| {
+                session_revocation::may_have_dropped(&test_index.store, account(1), since).expect("in-memory read")
+            })
+        };
+
+        assert_eq!(apply(version, day(0), merge(&session, day(0))), [false, false]);
+        assert_eq!(apply(version, day(100), merge(&deleted_key, day(100))), [is_dropped, false]);
+        let set_back = Command::CorrectDates(Tagged(DateCommand::SetTimeBack { to: day(1) }));
+        assert_eq!(apply(format::V16, day(1), set_back), [is_dropped, false]);
 
         let stored = restrictions::load(&test_index.store, account(1)).expect("in-memory read");
-        assert_eq!(stored.is_imposed(&session), expected, "standalone: {is_standalone}");
+        assert_eq!(stored.get(&session).is_none(), is_dropped, "format {version}");
     }
 }

@@ -34,15 +34,10 @@ use bulkhead_model::{
 use bulkhead_raft_store::{Mutation, StoreError};
 use std::collections::BTreeMap;
 
-/// Merges so that a jump of the clock drops no revocation, once all nodes do the same.
-fn merge_for_storage(changes: &ChangeSet<'_>, stored: &Restrictions, added: &Restrictions) -> Restrictions {
-    if changes.format_version >= format::V14 { stored.merge_without_clock(added) } else { stored.merge(added) }
-}
-
 pub fn merge(changes: &mut ChangeSet<'_>, command: MergeRestrictions) -> ApplyResult {
     changes.skips_derived_restrictions = true;
     let stored = read::restrictions(changes.view, command.account)?;
-    let mut merged = merge_for_storage(changes, &stored, &command.restrictions);
+    let mut merged = stored.merge_at(&command.restrictions, changes.expiry_time);
     if let Some(account) = command.account {
         enforce_restrictions_on_account(changes, account, &merged, command.must_send_to_cell)?;
     } else {
@@ -174,7 +169,7 @@ pub fn derive_from_mutations(changes: &mut ChangeSet<'_>) -> Result<(), StoreErr
         let now = if account.is_some() { changes.imposition_time(&stored) } else { changes.command_time() };
         restriction_changes.into_iter().for_each(|(restriction, is_imposed)| updated.set(restriction, is_imposed, now));
         if updated != stored {
-            let merged = merge_for_storage(changes, &stored, &updated);
+            let merged = stored.merge_at(&updated, changes.expiry_time);
             changes.put(keys::META, keys::restrictions(account), &StoredRestrictions(merged));
         }
     }

@@ -31,9 +31,10 @@ pub async fn merge_into_directory(
 
     // Propose the merge even if there are no new entries, because the account's record may have been recovered from an
     // older state.
-    let merged = stored.merge(incoming);
+    let expiry_time = Some(directory.expiry_time());
+    let merged = stored.merge_at(incoming, expiry_time);
     if !merged.is_empty() {
-        let restrictions = incoming.newer_than(&stored);
+        let restrictions = incoming.newer_than_at(&stored, expiry_time);
         // A cell can keep entries that this merge has dropped as expired, and must not be sent the rest for that.
         let must_send_to_cell =
             if is_from_current_cell { !merged.newer_than(incoming).is_empty() } else { !restrictions.is_empty() };
@@ -250,6 +251,31 @@ pub async fn record_writes_saved(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::{testing::ControlPlaneFixture, upgrade::TIME_CORRECTION};
+    use bulkhead_model::AccessKeyId;
+    use std::time::Duration;
+
+    #[tokio::test]
+    async fn revoked_session_is_imported_and_kept_through_several_jumps() {
+        let fixture = ControlPlaneFixture::start().await;
+        let Context { directory, env, .. } = &fixture.cx;
+        assert!(directory.wait_for_gate(TIME_CORRECTION).await);
+        let account = AccountId::new(AccountId::FIRST).expect("in range");
+        let session = Restriction::RevokedSession(AccessKeyId::for_user(account, 1));
+        let now = env.clock.wall_time();
+        env.clock.set_trusted_time(now, now);
+
+        let mut incoming = Restrictions::default();
+        incoming.impose(session.clone(), now);
+        for days in [100, 200] {
+            env.clock.set_manual_time(now.plus(Duration::from_hours(24 * days)));
+            incoming.impose(Restriction::RevokedRoleSessions(days.to_string()), env.clock.wall_time());
+        }
+
+        merge_into_directory(directory, account, None, &incoming).await.expect("the directory has a leader");
+        let stored = read::restrictions(&directory.local_view(), Some(account)).expect("readable");
+        assert_eq!(stored.is_imposed(&session), Some(true));
+    }
 
     #[test]
     fn revocation_after_failover_applies_even_if_restriction_list_is_full() {

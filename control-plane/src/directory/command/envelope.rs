@@ -1,7 +1,7 @@
 //! The envelope of a command in the Raft log: its time, its caller and the tag that identifies its type.
 
 use super::Command;
-use crate::directory::format::{self, NEWEST, Record, V2};
+use crate::directory::format::{self, NEWEST, Record, V2, V14};
 use bulkhead_model::{Timestamp, upgrade_floor::DIRECTORY_FORMAT_FLOOR};
 use bulkhead_raft_store::fields_added_later;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
@@ -46,13 +46,16 @@ pub struct CommandEnvelope<C = Command> {
     pub command: C,
     /// The caller, for the audit log. `None` in directory format 1.
     pub caller: Option<String>,
+    /// The time by which the command lets revocations expire, if the proposer's clock has jumped. Otherwise that is
+    /// `time`. Requires directory format 14.
+    pub expiry_time: Option<Timestamp>,
 }
 
 impl<C: DirectoryCommand> Record for CommandEnvelope<C> {
     const TYPE_NAME: &'static str = "command";
     const NEWEST_FORMAT: u8 = NEWEST;
 
-    fields_added_later! { |envelope| envelope.command.required_format(); caller: V2 }
+    fields_added_later! { |envelope| envelope.command.required_format(); caller: V2, expiry_time: V14 }
 }
 
 /// Encodes a command preceded by its tag. In postcard, this gives the same bytes as an enum variant whose index is the
@@ -88,7 +91,7 @@ pub fn command_tag(envelope: &[u8]) -> Option<u32> {
     Some(tag)
 }
 
-type EncodeFn = Box<dyn FnOnce(Timestamp, Option<String>) -> Vec<u8> + Send + Sync>;
+type EncodeFn = Box<dyn FnOnce(Timestamp, Option<String>, Option<Timestamp>) -> Vec<u8> + Send + Sync>;
 
 /// A command of any command set that is about to be proposed.
 pub struct Proposal {
@@ -99,8 +102,8 @@ pub struct Proposal {
 
 impl Proposal {
     /// The encoded [`CommandEnvelope`].
-    pub fn encode(self, time: Timestamp, caller: Option<String>) -> Vec<u8> {
-        (self.encode_fn)(time, caller)
+    pub fn encode(self, time: Timestamp, caller: Option<String>, expiry_time: Option<Timestamp>) -> Vec<u8> {
+        (self.encode_fn)(time, caller, expiry_time)
     }
 }
 
@@ -109,7 +112,9 @@ impl<C: DirectoryCommand> From<C> for Proposal {
         let version = command.required_format();
         Self {
             format_version: version,
-            encode_fn: Box::new(move |time, caller| format::encode(&CommandEnvelope { time, command, caller })),
+            encode_fn: Box::new(move |time, caller, expiry_time| {
+                format::encode(&CommandEnvelope { time, command, caller, expiry_time })
+            }),
         }
     }
 }

@@ -203,7 +203,7 @@ impl GoldenLines {
     fn add_command(&mut self, name: &str, command: impl DirectoryCommand + PartialEq) {
         self.add(
             &format!("Command.{name}"),
-            &CommandEnvelope { time: Timestamp(300), command, caller: Some("ci".into()) },
+            &CommandEnvelope { time: Timestamp(300), command, caller: Some("ci".into()), expiry_time: None },
         );
     }
 
@@ -291,7 +291,10 @@ fn directory_format_1_encodings_match_release() {
         lines.add(&format!("Change.{name}"), &RoutingChangeRecord(change));
     }
     for (name, command) in commands() {
-        lines.add(&format!("Command.{name}"), &CommandEnvelope { time: Timestamp(300), command, caller: None });
+        lines.add(
+            &format!("Command.{name}"),
+            &CommandEnvelope { time: Timestamp(300), command, caller: None, expiry_time: None },
+        );
     }
 
     let placed = CommandResult::AccountPlaced { cell: sample_cell_id(), epoch: Epoch(1) };

@@ -11,16 +11,23 @@ fn standby_command_encodings_match_release() {
     let mut lines = GoldenLines::default();
     let account = AccountId::new(AccountId::FIRST).expect("in range");
     let command = StandbyCommand::FailOverToCopy { account, to: sample_cell_id(), is_stale: true };
-    lines.add("Command.FailOverToCopy", &CommandEnvelope { time: Timestamp(300), command, caller: None });
+    lines.add(
+        "Command.FailOverToCopy",
+        &CommandEnvelope { time: Timestamp(300), command, caller: None, expiry_time: None },
+    );
 
     let zero = ResourceAmounts::default();
     let sync_point = SyncPoint { feed_position: 3, at: Timestamp(4) };
     let command =
         StandbyCommand::AddStandby { account, cell: sample_cell_id(), observed_load: zero, stored_usage: zero };
-    lines.add("Command.AddCheckedStandby", &CommandEnvelope { time: Timestamp(300), command, caller: None });
+    lines.add(
+        "Command.AddCheckedStandby",
+        &CommandEnvelope { time: Timestamp(300), command, caller: None, expiry_time: None },
+    );
 
     let command =
         StandbyCommand::RecordSyncPoints { standbys: vec![((account, sample_cell_id()), (Epoch(2), sync_point))] };
-    lines.add("Command.NoteInSync", &CommandEnvelope { time: Timestamp(300), command, caller: None });
+    lines
+        .add("Command.NoteInSync", &CommandEnvelope { time: Timestamp(300), command, caller: None, expiry_time: None });
     lines.assert_matches(include_str!("v12_copies.txt"));
 }

@@ -291,7 +291,7 @@ fn temporary_cell_is_imported_closed_and_removable_from_format_13_on() {
             is_certificate_waived: true,
         }));
 
-        let envelope = Proposal::from(command).encode(fixture.time, None);
+        let envelope = Proposal::from(command).encode(fixture.time, None, None);
         let output = DirectoryMachine.apply_at_version(version, &fixture.store, &envelope).expect("readable");
         fixture.store.write(output.mutations);
         fixture

@@ -162,9 +162,11 @@ impl DirectoryReconciler {
         let mut comparison = self.compare_with_cells(&view_before_cell_queries, uncompared_cells).await?;
         *uncompared_cells = comparison.unreachable_cells.keys().cloned().collect();
 
-        for command in
-            recovery_notes::commands_to_restore_configuration(&*view_before_cell_queries, &comparison.reports)?
-        {
+        for command in recovery_notes::commands_to_restore_configuration(
+            &*view_before_cell_queries,
+            &comparison.reports,
+            self.directory.expiry_time(),
+        )? {
             self.propose(command).await?;
         }
 

@@ -206,10 +206,11 @@ fn newest_notes(reports: &BTreeMap<CellId, OwnershipReport>) -> RecoveryNotes {
 fn missing_revocations(
     view: &dyn StateReader,
     reports: &BTreeMap<CellId, OwnershipReport>,
+    expiry_time: Timestamp,
 ) -> Result<Restrictions, StoreError> {
     let saved_restrictions =
         parse_notes(reports).fold(Restrictions::default(), |merged, notes| merged.merge(&notes.restrictions));
-    Ok(saved_restrictions.newer_than(&read::restrictions(view, None)?))
+    Ok(saved_restrictions.newer_than_at(&read::restrictions(view, None)?, Some(expiry_time)))
 }
 
 /// Returns the commands that add the restrictions and configuration that are in the cells' notes but not in the
@@ -217,8 +218,9 @@ fn missing_revocations(
 pub fn commands_to_restore_configuration(
     view: &dyn StateReader,
     reports: &BTreeMap<CellId, OwnershipReport>,
+    expiry_time: Timestamp,
 ) -> Result<Vec<Proposal>, StoreError> {
-    let restrictions = missing_revocations(view, reports)?;
+    let restrictions = missing_revocations(view, reports, expiry_time)?;
     let merge = (!restrictions.is_empty()).then_some(MergeRestrictions {
         account: None,
         restrictions,

@@ -147,25 +147,16 @@ pub(super) fn update(
     let old_restrictions = restrictions::load(transaction.view_before_command(), account)?;
     let mut new_restrictions = old_restrictions.clone();
     change(&mut new_restrictions);
+    let expiry_time = transaction.proposer_expiry_time;
 
     // `Restriction::EvictionMarker` records up to which time entries were evicted for lack of space. Keep its value if
     // an earlier call in this command has advanced it.
     if let Some(eviction_entry) = transaction.get(&keys::restrictions::entry(account, &Restriction::EvictionMarker))? {
         let marker = vec![(eviction_entry.restriction, eviction_entry.state)].into();
-        new_restrictions = merge_for_storage(transaction, &new_restrictions, &marker);
+        new_restrictions = new_restrictions.merge_at(&marker, expiry_time);
     }
-    let merged_restrictions = merge_for_storage(transaction, &old_restrictions, &new_restrictions);
-    store(transaction, account, &old_restrictions, &merged_restrictions);
+    store(transaction, account, &old_restrictions, &old_restrictions.merge_at(&new_restrictions, expiry_time));
     Ok(())
-}
-
-/// Merges so that a jump of the clock drops no revocation. At format 15, only an index without other replicas may
-/// differ from release 0.1.0 in this.
-fn merge_for_storage(transaction: &Transaction<'_>, stored: &Restrictions, added: &Restrictions) -> Restrictions {
-    match transaction.proposer_expiry_time {
-        None if transaction.is_standalone => stored.merge_without_clock(added),
-        expiry_time => stored.merge_at(added, expiry_time),
-    }
 }
 
 /// Returns the time for the account's new restrictions. See [`Restrictions::next_time`].
@@ -204,7 +195,7 @@ fn merge(transaction: &mut Transaction<'_>, account: AccountId, incoming: &Restr
     let local_restrictions = restrictions::load(transaction.view_before_command(), account)?;
     let mut incoming = incoming.clone();
     let newer_entries = incoming.newer_than(&local_restrictions);
-    let all_restrictions = local_restrictions.merge(&incoming);
+    let all_restrictions = local_restrictions.merge_at(&incoming, None);
     let mut implied_restrictions = withdrawals::resolve_mutual_removals(&all_restrictions, &newer_entries);
     implied_restrictions.extend(withdrawals::resolve_repeated_removals(
         &revocations::repeated_revocations(&local_restrictions, &newer_entries),
@@ -222,7 +213,7 @@ fn merge(transaction: &mut Transaction<'_>, account: AccountId, incoming: &Restr
         transaction.put(keys::restrictions::unreported_changes_marker(account), &());
     }
 
-    let mut merged_restrictions = merge_for_storage(transaction, &local_restrictions, &incoming);
+    let mut merged_restrictions = local_restrictions.merge_at(&incoming, transaction.proposer_expiry_time);
     // Impose all of the following restrictions with one timestamp, because a withdrawn grant must have the same
     // timestamp as the `StillAllowedPart` entries, which record the parts of it that are still allowed.
     let imposed_at = transaction.time().max(Timestamp(merged_restrictions.last_revocation_at().0 + 1));
@@ -364,7 +355,7 @@ fn build_restriction_filter(
     restrictions: &Restrictions,
 ) -> Result<RestrictionFilter, StoreError> {
     let all_restrictions = restrictions::load(transaction.view_before_command(), account)?
-        .merge(restrictions)
+        .merge_at(restrictions, None)
         .with_indirect_denials_as_direct();
     let restrictions = statement_texts::replace_digests_with_texts(
         &attributes::without_superseded_entries(&restrictions.with_indirect_denials_as_direct(), &all_restrictions),

@@ -355,7 +355,8 @@ fn latest_setting_changes(
     account: AccountId,
     selected_restrictions: &Restrictions,
 ) -> ApplyResult<Withdrawals> {
-    let all_restrictions = restrictions::load(transaction.view_before_command(), account)?.merge(selected_restrictions);
+    let all_restrictions =
+        restrictions::load(transaction.view_before_command(), account)?.merge_at(selected_restrictions, None);
     Ok(Withdrawals::new(&attributes::without_superseded_entries(selected_restrictions, &all_restrictions)))
 }
 

@@ -85,7 +85,7 @@ pub(super) fn revoke_wrongly_issued_sessions(
         report_access_keys_and_pause_deliveries(transaction, account, since)?;
 
         let late_restrictions =
-            new_restrictions.merge(&revocations::repeated_revocations(&local_restrictions, new_restrictions));
+            new_restrictions.merge_at(&revocations::repeated_revocations(&local_restrictions, new_restrictions), None);
         late_revocations::report_affected_resources(
             transaction,
             account,
@@ -198,7 +198,7 @@ pub(super) fn restrictions_missed_before_activation(
         let markers = unsent_entries.filter(|(restriction, _)| is_revocation_marker(restriction));
         let state = RestrictionState { imposed_at: *period.start(), is_lifted: false };
         missed_restrictions = missed_restrictions
-            .merge(&Vec::from_iter(markers.map(|(restriction, _)| (restriction.clone(), state))).into());
+            .merge_at(&Vec::from_iter(markers.map(|(restriction, _)| (restriction.clone(), state))).into(), None);
     }
 
     missed_restrictions

@@ -186,7 +186,8 @@ async fn import_fleet_restrictions(cx: &Context, cell: &CellId) -> anyhow::Resul
 
     let Some(text) = cx.cell_admin.get(cell, STORED_CONFIGURATION).await?.recovery_notes_text else { return Ok(()) };
     let notes: RecoveryNotes = serde_json::from_str(&text).context("cannot parse the cell's recovery notes")?;
-    let restrictions = notes.restrictions.newer_than(&read::restrictions(&cx.directory.local_view(), None)?);
+    let stored = read::restrictions(&cx.directory.local_view(), None)?;
+    let restrictions = notes.restrictions.newer_than_at(&stored, Some(cx.directory.expiry_time()));
     if !restrictions.is_empty() {
         cx.directory.propose(MergeRestrictions { account: None, restrictions, must_send_to_cell: false }).await?;
     }

@@ -62,7 +62,7 @@ impl BackupRepository {
     ) -> Result<bool, BackupError> {
         let Some((chain, _)) = self.list_chains(account).await?.pop() else { return Ok(false) };
         let saved_restrictions = self.load_restrictions(account, skips_damaged_files).await?;
-        let merged_restrictions = saved_restrictions.merge(restrictions);
+        let merged_restrictions = saved_restrictions.merge_at(restrictions, Some(self.env.clock.expiry_time()));
         if merged_restrictions == saved_restrictions {
             return Ok(false);
         }
@@ -115,7 +115,7 @@ impl BackupRepository {
             None => Restrictions::default(),
         };
 
-        let merged_restrictions = saved_restrictions.merge(restrictions);
+        let merged_restrictions = saved_restrictions.merge_at(restrictions, Some(self.env.clock.expiry_time()));
         if merged_restrictions == saved_restrictions {
             return Ok(());
         }

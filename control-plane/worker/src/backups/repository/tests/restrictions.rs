@@ -3,10 +3,10 @@
 use super::{BackupFixture, account};
 use crate::{backups::repository::BackupError, limits::backups::RESTRICTIONS_FILES_KEPT};
 use bulkhead_model::{
-    Timestamp,
+    AccessKeyId, Timestamp,
     restrictions::{Restriction, Restrictions},
 };
-use std::fs;
+use std::{fs, time::Duration};
 
 fn revocations(numbers: impl IntoIterator<Item = u64>) -> Restrictions {
     let mut restrictions = Restrictions::default();
@@ -14,6 +14,28 @@ fn revocations(numbers: impl IntoIterator<Item = u64>) -> Restrictions {
         restrictions.impose(Restriction::RevokedRoleSessions(number.to_string()), Timestamp(1));
     }
     restrictions
+}
+
+#[tokio::test]
+async fn revoked_session_is_dropped_only_when_a_jump_is_confirmed() {
+    let (fixture, repository) = BackupFixture::with_repository().await;
+    fixture.put_and_back_up(&repository, "a").await.expect("backed up");
+    let clock = &fixture.env.clock;
+    let session = Restriction::RevokedSession(AccessKeyId::for_user(account(), 1));
+    let is_revoked_after = async |restriction| {
+        let mut added = Restrictions::default();
+        added.impose(restriction, clock.wall_time());
+        repository.update_restrictions(account(), &added, false).await.expect("saved");
+        repository.load_restrictions(account(), false).await.expect("readable").get(&session).is_some()
+    };
+    assert!(is_revoked_after(session.clone()).await);
+
+    let now = clock.wall_time();
+    clock.set_trusted_time(now, now);
+    clock.set_manual_time(now.plus(Duration::from_hours(100 * 24)));
+    assert!(is_revoked_after(Restriction::Suspension).await);
+    clock.confirm();
+    assert!(!is_revoked_after(Restriction::Suspension).await);
 }
 
 #[tokio::test]
