@@ -3,6 +3,9 @@
 //! [`DateCommand::SetTimeBack`] marks every account with a [`Redating`], as does the import of rows from the future.
 //! The leader then sweeps each marked account in bounded steps. Until that has finished, the account's undo log is out
 //! of order and cannot be used. Version ids never change, so a key's next version gets an id after its newest one.
+//!
+//! A period that protects data, such as a default retention or the wait before a key is deleted, is not shifted but
+//! starts again. It then cannot end early even if the clock's error has varied.
 
 use crate::{
     keys::{self, entry_with_prefix},
@@ -21,8 +24,8 @@ pub enum DateCommand {
     SetTimeBack { to: Timestamp },
     /// Takes the next step of an account's [`Redating`].
     RedateAccount { account: AccountId },
-    /// Restarts the grace period of some blobs that were released in the future.
-    RedateGarbage,
+    /// Restarts the waiting periods of some blobs that were written, coded or released in the future.
+    RedateBlobs,
 }
 
 /// What the cell remembers about jumps of its time. Requires data format 16.
@@ -34,6 +37,10 @@ pub struct CellDateState {
     pub latest_version_time: Timestamp,
     /// The time to which the index's time was last set back.
     pub set_back_to: Timestamp,
+    /// The index's time before its first jump in format 16. It has had no later time in an older format.
+    pub time_before_first_jump: Option<Timestamp>,
+    /// Whether [`DateCommand::RedateBlobs`] has work left.
+    pub may_have_future_blobs: bool,
 }
 
 /// Maps dates from the future to the present. The result is never before the true time, so nothing expires early.
@@ -85,6 +92,8 @@ pub enum RedatingStep {
     /// The current objects of the account's first bucket that has at least this id.
     Objects(BucketId),
     Versions(BucketId),
+    Uploads(BucketId),
+    Parts(BucketId),
     UndoRecords,
 }
 
@@ -143,9 +152,7 @@ impl DateCommandSearch {
             return Ok(Some(DateCommand::RedateAccount { account }));
         }
 
-        let mut cursor = view.cursor(keys::garbage::FAMILY);
-        cursor.seek(&keys::garbage::first_key_after(cell_state.last_applied_at))?;
-        Ok(cursor.entry().map(|_| DateCommand::RedateGarbage))
+        Ok(cell_state.dates.may_have_future_blobs.then_some(DateCommand::RedateBlobs))
     }
 
     fn next_account(&mut self, view: &dyn StateReader) -> Result<Option<AccountId>, StoreError> {

@@ -8,7 +8,7 @@ use crate::{
     record::{BucketId, Object, ObjectHead, UploadId},
     storage_class::StorageClass,
     transition::{AgeBasis, DueTransition},
-    version::VersionId,
+    version::{Version, VersionId, VersionName},
 };
 use bulkhead_cell_limits::{LIFECYCLE_ACTIONS_PER_PAGE, LIFECYCLE_ROWS_PER_PAGE, TRANSITIONED_BYTES_PER_PAGE};
 use bulkhead_model::Timestamp;
@@ -22,6 +22,23 @@ pub struct VersionPosition {
     version: VersionId,
     /// The number of noncurrent versions of this key up to this position, excluding delete markers.
     noncurrent_count: u32,
+    /// When this version was written, if the time in its id may be wrong. Continuation tokens omit it.
+    #[serde(skip)]
+    date: Option<Timestamp>,
+}
+
+impl VersionPosition {
+    /// `date` is the version's date as clients see it.
+    fn new(key: String, version: Version, date: Timestamp, now: Timestamp, noncurrent_count: u32) -> Self {
+        // An imported or merged version may have a date from before it replaced its predecessor.
+        let uses_date = version.name == VersionName::Own || (version.is_null() && version.id.written_at() > now);
+        Self { key, version: version.id, noncurrent_count, date: uses_date.then_some(date) }
+    }
+
+    /// When the next older version became noncurrent.
+    fn written_at(&self) -> Timestamp {
+        self.date.unwrap_or(self.version.written_at())
+    }
 }
 
 /// The items that are due in one page of a bucket's versions or multipart uploads. `P` is the type of a position in
@@ -153,49 +170,46 @@ pub fn plan_versions<R: StateReader>(
 
         row_count += 1;
         let key = key.to_owned();
+        let date = cursor.date()?;
         let newer_version = last_position.take().filter(|_| !is_newest);
         let version = match encoded_version {
             EncodedVersion::Current(value) => evaluate_current(&mut page, rule_context, &key, value)?,
             EncodedVersion::DeleteMarker(version) if is_newest => {
                 cursor.advance()?;
                 if cursor.entry().is_none_or(|(next, _, _)| next != key) {
-                    let expiry = rule_context.lifecycle.delete_marker_expiry(
-                        &key,
-                        version.id.written_at(),
-                        rule_context.day_length,
-                    );
+                    let expiry = rule_context.lifecycle.delete_marker_expiry(&key, date, rule_context.day_length);
                     page.add_expiration(rule_context, expiry, || ExpirationTarget::DeleteMarker {
                         key: key.clone(),
                         version: version.id,
                     });
                 }
 
-                last_position = Some(VersionPosition { key, version: version.id, noncurrent_count: 0 });
+                last_position = Some(VersionPosition::new(key, version, date, rule_context.now, 0));
                 continue;
             }
             EncodedVersion::Noncurrent(version, _) | EncodedVersion::DeleteMarker(version) => {
                 evaluate_noncurrent(&mut page, rule_context, &key, encoded_version, newer_version.as_ref())?;
-                version.id
+                version
             }
         };
 
         let is_noncurrent_object = matches!(encoded_version, EncodedVersion::Noncurrent(..));
         let noncurrent_count = newer_version
             .map_or(0, |newer_version| newer_version.noncurrent_count.saturating_add(u32::from(is_noncurrent_object)));
-        last_position = Some(VersionPosition { key, version, noncurrent_count });
+        last_position = Some(VersionPosition::new(key, version, date, rule_context.now, noncurrent_count));
         cursor.advance()?;
     }
 
     Ok(page)
 }
 
-/// Adds a current object to the page if it is due to expire or transition. Returns its version id.
+/// Adds a current object to the page if it is due to expire or transition. Returns its version.
 fn evaluate_current(
     page: &mut LifecyclePage<VersionPosition>,
     rule_context: &RuleContext<'_>,
     key: &str,
     value: &[u8],
-) -> Result<VersionId, StoreError> {
+) -> Result<Version, StoreError> {
     // Decode only the first fields of the record, unless a rule filters by tags.
     let head: ObjectHead = format::decode(value)?;
     let object: Option<Object> = if rule_context.lifecycle.needs_tags() { Some(format::decode(value)?) } else { None };
@@ -203,7 +217,8 @@ fn evaluate_current(
     let filter_input = FilterInput { key, len: head.len, tags };
     let expiry =
         rule_context.lifecycle.current_version_expiry(&filter_input, head.modified_at, rule_context.day_length);
-    let version = format::decode_object_version(value, &head)?.id;
+    let current_version = format::decode_object_version(value, &head)?;
+    let version = current_version.id;
     page.add_expiration(rule_context, expiry, || ExpirationTarget::Current { key: key.to_owned(), version });
 
     let class = format::decode_storage_class(value)?;
@@ -214,7 +229,7 @@ fn evaluate_current(
         expiry,
     );
 
-    Ok(version)
+    Ok(current_version)
 }
 
 /// Adds a version that is not the newest of its key to the page, if it is due to expire or transition.
@@ -238,7 +253,7 @@ fn evaluate_noncurrent(
     let expiry = rule_context.lifecycle.noncurrent_expiry(
         &filter_input,
         newer_noncurrent_count,
-        newer_version.version.written_at(),
+        newer_version.written_at(),
         rule_context.day_length,
     );
 
@@ -247,7 +262,7 @@ fn evaluate_noncurrent(
         let class = object.headers.storage_class();
         let record_bytes = value.len();
         let age = AgeBasis::Noncurrent {
-            replaced_at: newer_version.version.written_at(),
+            replaced_at: newer_version.written_at(),
             newer_count: newer_version.noncurrent_count,
         };
 

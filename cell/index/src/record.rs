@@ -5,7 +5,7 @@
 use super::{
     encryption::{BucketEncryption, Encryption},
     manifest::{Manifest, OriginBlobIds},
-    version::{BucketMode, Version, VersionAttributes},
+    version::{BucketMode, DefaultRetention, Version, VersionAttributes},
 };
 use bulkhead_model::{
     AccessKeyId, AccountId, AccountLimits, ClaimId, Epoch, NodeId, Timestamp,
@@ -214,6 +214,9 @@ pub struct Object {
     /// `None` unless a replication rule has selected the version, or it is a replica.
     pub replication_status: Option<super::replication::ReplicationStatus>,
     pub manifest: Option<Box<Manifest>>,
+    /// The bucket default that the retention comes from, if an unconfirmed clock has dated the version. No other
+    /// retention is ever [corrected](crate::dates). Requires data format 16.
+    pub provisional_retention: Option<DefaultRetention>,
 }
 
 impl Object {
@@ -232,6 +235,7 @@ impl Object {
             encryption: None,
             replication_status: None,
             manifest: None,
+            provisional_retention: None,
         }
     }
 }

@@ -34,7 +34,7 @@ impl VersionId {
         u64::try_from(self.0 & u128::from(u64::MAX)).unwrap_or(u64::MAX)
     }
 
-    /// The time at which the version was written.
+    /// The time at which the version was written. Unlike its date, this is never [corrected](crate::dates).
     pub fn written_at(self) -> Timestamp {
         Timestamp(u64::try_from(self.0 >> 64).unwrap_or(u64::MAX))
     }
@@ -262,6 +262,15 @@ pub struct DeleteMarker {
     pub name: VersionName,
     /// The replication status. Before data format 15, this is `None` once the marker has been replicated.
     pub replication_status: Option<super::replication::ReplicationStatus>,
+    /// When the marker was written, if its id has a time from a wrong clock. Requires data format 16.
+    pub corrected_date: Option<Timestamp>,
+}
+
+impl DeleteMarker {
+    /// When the marker with this id was written.
+    pub fn date(self, id: VersionId) -> Timestamp {
+        self.corrected_date.unwrap_or(id.written_at())
+    }
 }
 
 #[cfg(test)]

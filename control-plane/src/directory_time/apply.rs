@@ -23,5 +23,7 @@ pub fn run(changes: &mut ChangeSet<'_>, TimeCommand::SetTimeBack { to }: TimeCom
         config.target_set_at = to;
         changes.put_or_delete_meta(keys::BACKUP_CONFIG_KEY.into(), Some(&config));
     }
+
+    crate::accounts::apply::deletions::restart_future_windows(changes, to)?;
     Ok(CommandResult::Ok)
 }

@@ -31,6 +31,7 @@ fn populated_store() -> MemoryStore {
             encryption: None,
             replication_status: None,
             manifest: None,
+            provisional_retention: None,
         };
 
         let row = keys::objects::row(BUCKET, &format!("prefix-{}/object-{n:06}", n % 10));

@@ -15,6 +15,7 @@ use crate::{
     keys::{self, coding::queue_entry},
     record::{BlobId, Layout, Object, Segment, Usage},
 };
+use bulkhead_cell_limits::REDATED_ROWS_PER_COMMAND;
 use bulkhead_model::{
     Timestamp,
     erasure::{ErasureConfig, ErasureScheme},
@@ -122,10 +123,41 @@ fn track_new_blob(
     if segment.len < erasure_config.blob_bytes_min {
         return update_coding_totals(transaction, |usage| add_blob(&mut usage.replicated_only, segment.len));
     }
-    let due_at =
-        Timestamp(transaction.time().0.saturating_add(erasure_config.coding_delay_seconds.saturating_mul(1_000)));
+    let due_at = due_time_of_new_blob(transaction, erasure_config);
     add_to_waiting_queue(transaction, segment, due_at);
     update_coding_totals(transaction, |usage| add_blob(&mut usage.waiting, segment.len))
+}
+
+fn due_time_of_new_blob(transaction: &Transaction<'_>, erasure_config: ErasureConfig) -> Timestamp {
+    Timestamp(transaction.time().0.saturating_add(erasure_config.coding_delay_seconds.saturating_mul(1_000)))
+}
+
+/// Restarts the wait of some blobs that joined a queue in the future. Returns whether it has found any.
+pub(super) fn redate_queues(transaction: &mut Transaction<'_>) -> Result<bool, StoreError> {
+    let Some(erasure_config) = transaction.erasure else { return Ok(false) };
+    let now = transaction.time();
+    for (queue, latest_time) in [
+        (CodingQueue::Waiting, due_time_of_new_blob(transaction, erasure_config)),
+        (CodingQueue::CopiesAndShards, now),
+        (CodingQueue::CopiesToFree, now),
+    ] {
+        let from = (Timestamp(latest_time.0.saturating_add(1)), 0.into());
+        let entries = queue.list_page(transaction.view_before_command(), from, REDATED_ROWS_PER_COMMAND)?;
+        for (time, segment) in &entries {
+            let blob = segment.blob;
+            transaction.delete(queue_entry(queue, (*time, blob)));
+            transaction.put(queue_entry(queue, (latest_time, blob)), segment);
+            if queue == CodingQueue::Waiting {
+                transaction.put(keys::coding::due_time(blob), &ErasureCodingDueTime(latest_time));
+            } else if let Some(coded_blob) = transaction.get(&keys::coding::coded_blob(blob))? {
+                transaction.put(keys::coding::coded_blob(blob), &CodedBlob { phase_started_at: now, ..coded_blob });
+            }
+        }
+        if !entries.is_empty() {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }
 
 fn track_released_blob(

@@ -161,7 +161,7 @@ fn store_restored(
         None => write::newest_delete_marker(transaction, object_ref)?.map(|marker| marker.id.written_at()),
     };
 
-    // A delete marker keeps a date from a wrong clock, which says nothing about when it was written.
+    // The id of a delete marker keeps a time from a wrong clock, which says nothing about when it was written.
     if last_written_at.filter(|time| !super::dates::is_from_wrong_clock(transaction, *time)) >= Some(restore_started_at)
     {
         return Ok(());
@@ -216,12 +216,10 @@ fn update_replication_status(
     let found_version = stored_version.version();
     let Some((row, object)) = row_and_object(ObjectRef { bucket, key }, stored_version) else {
         let row = keys::versions::delete_marker(bucket, key, *version);
-        if let old_status @ Some(_) = transaction
-            .get(&row)?
-            .and_then(|marker| marker.replication_status)
-            .filter(|status| status.awaits_replication())
+        if let Some(marker) = transaction.get(&row)?
+            && marker.replication_status.is_some_and(ReplicationStatus::awaits_replication)
         {
-            if is_new_failure(old_status) {
+            if is_new_failure(marker.replication_status) {
                 transaction.record_event(bucket, || {
                     ObjectEvent::for_version(ReplicationFailed, key, Some(found_version.client_version_id()))
                 });
@@ -239,8 +237,8 @@ fn update_replication_status(
             transaction.put(
                 row,
                 &DeleteMarker {
-                    name: found_version.name,
                     replication_status: status.filter(|status| status.awaits_replication() || should_update_summary),
+                    ..marker
                 },
             );
         }

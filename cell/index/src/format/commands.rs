@@ -12,6 +12,7 @@ use crate::{
     legacy::{self, first_commands},
     move_state::MoveCommand,
     queue::command::QueueCommand,
+    replication::{IncomingVersion, ReplicationCommand},
     undo::{UndoCommand, transfer::UndoLogTransfer},
 };
 use bulkhead_model::{AccountId, Epoch, RequestId, Timestamp, upgrade_floor::INDEX_FORMAT_FLOOR};
@@ -36,6 +37,15 @@ fn format_for_command(command: &Command) -> u8 {
         Command::Undo(UndoCommand::TransferLog { transfer: UndoLogTransfer::Import { page, .. }, .. }) => {
             page.required_format()
         }
+        Command::Replication(ReplicationCommand::StoreVersion {
+            version:
+                IncomingVersion::Replica { object, .. }
+                | IncomingVersion::Unsent { object, .. }
+                | IncomingVersion::Restored { object, .. }
+                | IncomingVersion::RestoredWithSharedBlobs { object, .. }
+                | IncomingVersion::RestoredWithLocks { object, .. },
+            ..
+        }) if object.first() == Some(&V16) => V16,
         _ => INDEX_FORMAT_FLOOR,
     }
 }

@@ -247,9 +247,9 @@ impl Record for FeedEntry {
 
 impl Record for DeleteMarker {
     const TYPE_NAME: &'static str = "a delete marker";
-    const NEWEST_FORMAT: u8 = V15;
+    const NEWEST_FORMAT: u8 = V16;
 
-    fields_added_later! { |marker| if marker.name.is_foreign() { V15 } else { V4 }; replication_status: V13 }
+    fields_added_later! { |marker| if marker.name.is_foreign() { V15 } else { V4 }; replication_status: V13, corrected_date: V16 }
 }
 
 /// The oldest format that can express this checksum.
@@ -303,7 +303,7 @@ fn format_for_object(object: &Object) -> u8 {
 
 impl Record for Object {
     const TYPE_NAME: &'static str = "an object";
-    const NEWEST_FORMAT: u8 = V15;
+    const NEWEST_FORMAT: u8 = V16;
 
     fields_added_later! { format_for_object;
         version: V4,
@@ -313,6 +313,7 @@ impl Record for Object {
         attributes.acl: V6,
         encryption: V10,
         replication_status: V13, manifest: V14,
+        provisional_retention: V16,
     }
 }
 
@@ -374,7 +375,7 @@ impl Record for AccountSettingsRecord {
 impl Record for ObjectHead {
     const TYPE_NAME: &'static str = "an object's head";
     const ALLOWS_TRAILING_BYTES: bool = true;
-    const NEWEST_FORMAT: u8 = V15;
+    const NEWEST_FORMAT: u8 = V16;
 }
 
 // Outcomes keep the oldest format that can express them, because a `RecordedOutcome` row has its outcome's format.

@@ -29,7 +29,7 @@ fn bucket_import_matches_golden_bytes() {
         "Record",
         &BucketImportRecord { source: "s".into(), key: key.clone(), changed_at: Timestamp(2), is_open: true },
     );
-    lines.add("Marker", &DeleteMarker { name: version_id.to_name(), replication_status: None });
+    lines.add("Marker", &DeleteMarker { name: version_id.to_name(), ..DeleteMarker::default() });
     lines.add("Open", &envelope(BucketImportAction::SetState { bucket, source: "s".into(), is_open: true }));
     lines.add(
         "Write",

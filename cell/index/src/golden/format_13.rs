@@ -28,7 +28,7 @@ pub(super) fn add_samples(lines: &mut GoldenLines) {
     for status in [ReplicationStatus::Pending, ReplicationStatus::Completed, ReplicationStatus::Failed] {
         lines.add(
             &format!("Marker.{status:?}"),
-            &DeleteMarker { name: crate::version::VersionName::Own, replication_status: Some(status) },
+            &DeleteMarker { replication_status: Some(status), ..DeleteMarker::default() },
         );
     }
 

@@ -234,7 +234,7 @@ pub(super) fn add_samples(lines: &mut GoldenLines) {
 
     lines.add("BucketState.mode", &state);
     lines.add("VersionId", &VERSION_ID);
-    lines.add("Marker", &DeleteMarker { name: crate::version::VersionName::Null, replication_status: None });
+    lines.add("Marker", &DeleteMarker { name: crate::version::VersionName::Null, ..DeleteMarker::default() });
     lines.add("Tags", &BucketTags(tags()));
     lines.add(
         "Lifecycle",

@@ -159,6 +159,7 @@ fn object() -> Object {
         encryption: None,
         replication_status: None,
         manifest: None,
+        provisional_retention: None,
     }
 }
 

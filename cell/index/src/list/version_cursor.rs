@@ -6,9 +6,10 @@ use crate::{
         self, entry_with_prefix, prefix_end,
         versions::{self, VersionRowKind},
     },
-    record::{BucketId, Object},
+    record::{BucketId, Object, ObjectHead},
     version::{DeleteMarker, Version, VersionId, VersionName},
 };
+use bulkhead_model::Timestamp;
 use bulkhead_raft_store::{Cursor, StateReader, StoreError};
 
 /// A cursor over the versions of a bucket.
@@ -161,6 +162,19 @@ impl<'r> VersionCursor<'r> {
         };
 
         Some((key, self.last_passed_key.as_ref() != Some(key), encoded_version))
+    }
+
+    /// Returns the date that clients see for the next version, or 0 at the end.
+    pub fn date(&self) -> Result<Timestamp, StoreError> {
+        Ok(match (self.entry(), self.noncurrent_cursor.entry()) {
+            (Some((_, _, EncodedVersion::Current(value) | EncodedVersion::Noncurrent(_, value))), _) => {
+                format::decode::<ObjectHead>(value)?.modified_at
+            }
+            (Some((_, _, EncodedVersion::DeleteMarker(version))), Some((_, value))) => {
+                format::decode::<DeleteMarker>(value)?.date(version.id)
+            }
+            (Some((_, _, EncodedVersion::DeleteMarker(_))), None) | (None, _) => Timestamp::default(),
+        })
     }
 
     /// Moves to the following version.

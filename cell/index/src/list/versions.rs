@@ -11,6 +11,7 @@ use crate::{
     version::{ClientVersionId, Version, VersionId},
     version_lookup,
 };
+use bulkhead_model::Timestamp;
 use bulkhead_raft_store::{StateReader, StoreError};
 
 /// Which versions to list.
@@ -33,6 +34,7 @@ pub struct ListedVersion {
     pub key: String,
     pub version: Version,
     pub is_latest: bool,
+    pub modified_at: Timestamp,
     /// `None` for a delete marker.
     pub object_head: Option<ObjectHead>,
     pub storage_class: StorageClass,
@@ -88,7 +90,7 @@ pub fn list_versions<R: StateReader>(
             version_cursor.skip_prefix(&common_prefix)?;
             page.common_prefixes.push(common_prefix);
         } else {
-            let (version, head, storage_class) = match encoded_version {
+            let (version, head, storage_class): (_, Option<ObjectHead>, _) = match encoded_version {
                 EncodedVersion::Current(value) => {
                     let head = format::decode(value)?;
                     (format::decode_object_version(value, &head)?, Some(head), format::decode_storage_class(value)?)
@@ -99,8 +101,15 @@ pub fn list_versions<R: StateReader>(
                 EncodedVersion::DeleteMarker(version) => (version, None, StorageClass::Standard),
             };
 
-            let listed_version =
-                ListedVersion { key: key.to_owned(), version, is_latest, object_head: head, storage_class };
+            let modified_at = head.as_ref().map_or_else(|| version_cursor.date(), |head| Ok(head.modified_at))?;
+            let listed_version = ListedVersion {
+                key: key.to_owned(),
+                version,
+                is_latest,
+                modified_at,
+                object_head: head,
+                storage_class,
+            };
             last_marker = Some(VersionPageMarker { key: listed_version.key.clone(), version: Some(version.id) });
             page.versions.push(listed_version);
             version_cursor.advance()?;

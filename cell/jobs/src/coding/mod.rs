@@ -93,6 +93,11 @@ impl QueueScan {
             return read_page(cx, self.queue, next).await;
         }
         let now = cx.index.local_view().last_command_time()?;
+        if now < self.pass_start_time {
+            // The index's time has been set back.
+            self.pass_start_time = Timestamp(0);
+        }
+
         let entries = read_page(cx, self.queue, (self.pass_start_time, 0.into())).await?;
         self.pass_start_time = entries.first().map_or(now, |(time, _)| now.min(*time));
         Ok(entries)

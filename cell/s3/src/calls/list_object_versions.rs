@@ -72,11 +72,9 @@ fn write_version(xml: &mut XmlWriter, list_parameters: &ListParameters, entry: &
     xml.text("Key", &list_parameters.encode_key(&entry.key));
     xml.text("VersionId", &version_id::format(entry.version.client_version_id()));
     xml.value("IsLatest", entry.is_latest);
+    xml.text("LastModified", &xml_date(entry.modified_at));
 
-    let Some(object_head) = &entry.object_head else {
-        return xml.text("LastModified", &xml_date(entry.version.id.written_at()));
-    };
-    xml.text("LastModified", &xml_date(object_head.modified_at));
+    let Some(object_head) = &entry.object_head else { return };
     write_etag(xml, &object_head.etag);
     write_checksum_algorithm_and_type(
         xml,

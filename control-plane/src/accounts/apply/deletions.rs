@@ -9,12 +9,12 @@ use crate::{
     directory::{
         change_set::{ApplyResult, ChangeSet},
         command::{CommandResult, Rejection},
-        keys,
+        format, keys, read,
         rules::{account, cell},
     },
 };
 use bulkhead_api::{OperationKind, OperationState};
-use bulkhead_model::{AccountId, api::control_plane::AccountState};
+use bulkhead_model::{AccountId, Timestamp, api::control_plane::AccountState};
 use std::time::Duration;
 
 /// Deletes an account but keeps its data for `undelete_window_seconds`. Repeating the command is safe and does not
@@ -68,6 +68,23 @@ pub fn start_purge_if_due(changes: &mut ChangeSet<'_>, id: AccountId) -> ApplyRe
     let is_due = crate::accounts::read::soft_deletion(changes.view, id)?
         .is_some_and(|deletion| deletion.undelete_deadline <= changes.command_time());
     if is_due { settings::change_account_state(changes, id, AccountState::Purging) } else { Ok(CommandResult::Ok) }
+}
+
+/// Restarts the undelete window of each account that a wrong clock shows as deleted after `now`.
+pub fn restart_future_windows(changes: &mut ChangeSet<'_>, now: Timestamp) -> ApplyResult {
+    let deletions = read::scan(changes.view, keys::DELETIONS, &[], usize::MAX, |key, value| {
+        Ok((read::decode_account_id(key)?, format::decode::<SoftDeletion>(value)?))
+    })?;
+
+    for (id, deletion) in deletions {
+        let record = read::account(changes.view, id)?;
+        let Some(mut record) = record.filter(|record| record.state_entered_at > now) else { continue };
+        let window = Duration::from_millis(deletion.undelete_deadline.0.saturating_sub(record.state_entered_at.0));
+        changes.put_soft_deletion(id, &SoftDeletion { undelete_deadline: now.plus(window), ..deletion });
+        record.state_entered_at = now;
+        changes.put_account(id, &record)?;
+    }
+    Ok(CommandResult::Ok)
 }
 
 /// Marks a running purge as failed. The account keeps its remaining data and is suspended, so an operator can resume

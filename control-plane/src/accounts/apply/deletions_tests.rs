@@ -6,6 +6,7 @@ use crate::{
         keys, read,
         record::Account,
     },
+    directory_time::command::TimeCommand,
     machine::tests::{DirectoryFixture, account_id, cell_id, key_id, new_account},
 };
 use bulkhead_api::OperationState;
@@ -133,6 +134,23 @@ fn deleted_account_is_purged_after_undelete_window_unless_undeleted() {
     assert_eq!(account_record(&fixture).state, AccountState::Purging);
     assert_eq!(crate::accounts::read::soft_deletion(&fixture.store, account_id(1)).expect("readable"), None);
     assert!(fixture.apply(Command::UndeleteAccount { account: account_id(1) }).is_err());
+}
+
+#[test]
+fn undelete_window_from_a_wrong_clock_restarts_when_the_clock_returns() {
+    let week_ms = WEEK_SECONDS * 1_000;
+    for (deleted_at, window_start) in [(2_000, 2_000), (50 * week_ms, 5_000)] {
+        let mut fixture = fixture();
+        fixture.time = Timestamp(deleted_at);
+        fixture.apply_ok(soft_delete_command());
+
+        for _ in 0..2 {
+            fixture.time = Timestamp(50 * week_ms);
+            fixture.apply_ok(TimeCommand::SetTimeBack { to: Timestamp(5_000) });
+            let deletion = crate::accounts::read::soft_deletion(&fixture.store, account_id(1)).expect("readable");
+            assert_eq!(deletion.map(|deletion| deletion.undelete_deadline), Some(Timestamp(window_start + week_ms)));
+        }
+    }
 }
 
 #[test]

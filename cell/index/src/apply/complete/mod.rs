@@ -64,6 +64,7 @@ pub(super) fn run(transaction: &mut Transaction<'_>, command: &CompleteUpload) -
         encryption: upload.encryption.map(|encryption| Encryption { origin_blob_ids, ..encryption }),
         manifest,
         replication_status: None,
+        provisional_retention: None,
     };
 
     let versioning = bucket_state.mode.versioning;

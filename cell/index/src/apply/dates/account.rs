@@ -1,11 +1,13 @@
 //! Corrects the dates in the records of which an account has only a bounded number.
 
 use crate::{
-    apply::{bucket_history, transaction::Transaction, undo},
+    apply::{bucket_history, identities, transaction::Transaction, undo},
     dates::DateCorrection,
     format,
     keys::{self, accounts, entry_with_prefix, metering, row_types::AccountRowType},
+    lifecycle::DayLength,
     metering::{Hour, MeteredHour},
+    named_key::KeyState,
     queue::read::scan_account_rows,
     record::BucketId,
     restrictions::{self, StoredRestriction},
@@ -52,6 +54,34 @@ pub(super) fn redate_records(
         let row = keys::restrictions::entry(account, restriction);
         if let Some(stored) = transaction.get(&row)?.filter(|stored| stored.applied_at > now) {
             transaction.put(row, &StoredRestriction { applied_at: correction.to, ..stored });
+        }
+    }
+    redate_named_keys(transaction, account, correction)
+}
+
+fn redate_named_keys(
+    transaction: &mut Transaction<'_>,
+    account: AccountId,
+    correction: DateCorrection,
+) -> Result<(), StoreError> {
+    let now = transaction.time();
+    for id in keys::named_keys::ids(transaction.view_before_command(), account)? {
+        let row = keys::named_keys::key(account, id);
+        let Some(old_key) = transaction.get(&row)? else { continue };
+
+        let mut key = old_key.clone();
+        key.created_at = correction.date(key.created_at, now);
+        if let Some(rotation) = &mut key.rotation {
+            rotation.period_started_at = correction.date(rotation.period_started_at, now);
+        }
+        if let KeyState::PendingDeletion(deletion) = &mut key.state {
+            let period = DayLength::default().duration() * deletion.waiting_period_days;
+            deletion.waiting_period_ends_at = deletion.waiting_period_ends_at.min(now.plus(period));
+        }
+
+        if key != old_key {
+            transaction.put(row, &key);
+            identities::increment_config_revision(transaction, account)?;
         }
     }
     Ok(())

@@ -3,7 +3,7 @@
 mod account;
 mod sweep;
 
-use super::{ApplyResult, moves, transaction::Transaction};
+use super::{ApplyResult, coding, moves, transaction::Transaction};
 use crate::{
     bookkeeping::{BlobState, CellState},
     command::CommandResponse,
@@ -21,7 +21,10 @@ pub(super) fn run(transaction: &mut Transaction<'_>, command: DateCommand) -> Ap
     match command {
         DateCommand::SetTimeBack { to } => set_time_back(transaction, to)?,
         DateCommand::RedateAccount { account } => sweep::take_step(transaction, account)?,
-        DateCommand::RedateGarbage => redate_garbage(transaction)?,
+        DateCommand::RedateBlobs => {
+            let has_changed = redate_garbage(transaction)? || coding::redate_queues(transaction)?;
+            transaction.cell_state.dates.may_have_future_blobs = has_changed;
+        }
     }
     Ok(CommandResponse::Ok)
 }
@@ -31,6 +34,7 @@ pub(super) fn advance_time(cell_state: &mut CellState, cell_format: u8, proposed
     let previous_time = cell_state.last_applied_at;
     if cell_format >= V16 && previous_time != Timestamp::default() && is_far_ahead(proposed_at, previous_time) {
         cell_state.dates.steady_since = proposed_at;
+        cell_state.dates.time_before_first_jump.get_or_insert(previous_time);
     }
     cell_state.last_applied_at = previous_time.max(proposed_at);
 }
@@ -49,6 +53,8 @@ fn set_time_back(transaction: &mut Transaction<'_>, to: Timestamp) -> Result<(),
     state.last_applied_at = Timestamp(to.0 + 1);
     state.dates.steady_since = to;
     state.dates.set_back_to = to;
+    state.dates.time_before_first_jump.get_or_insert(from);
+    state.dates.may_have_future_blobs = true;
     state.dates.latest_version_time = state.dates.latest_version_time.max(from);
     state.metering_started_at = correction.date(state.metering_started_at, to);
     state.undo_logs.enabled_at = correction.date(state.undo_logs.enabled_at, to);
@@ -71,10 +77,12 @@ fn set_time_back(transaction: &mut Transaction<'_>, to: Timestamp) -> Result<(),
     Ok(())
 }
 
-fn redate_garbage(transaction: &mut Transaction<'_>) -> Result<(), StoreError> {
+/// Returns whether it has found garbage in the future.
+fn redate_garbage(transaction: &mut Transaction<'_>) -> Result<bool, StoreError> {
     let now = transaction.time();
     let mut cursor = transaction.cursor(keys::garbage::FAMILY);
     cursor.seek(&keys::garbage::first_key_after(now))?;
+    let has_future_garbage = cursor.entry().is_some();
 
     for _ in 0..REDATED_ROWS_PER_COMMAND {
         let Some((key, value)) = cursor.entry() else { break };
@@ -84,7 +92,7 @@ fn redate_garbage(transaction: &mut Transaction<'_>) -> Result<(), StoreError> {
         transaction.put(keys::blobs::row(blob), &BlobState::Released { at: now });
         cursor.advance()?;
     }
-    Ok(())
+    Ok(has_future_garbage)
 }
 
 /// Whether a time from another cell or from a backup is so far ahead that this cell does not wait for it.

@@ -1,4 +1,4 @@
-//! Corrects the dates of an account's messages, objects and undo records, a bounded number of rows at a time.
+//! Corrects the dates of an account's messages, versions, uploads and undo records, a bounded number of rows at a time.
 
 use super::account;
 use crate::{
@@ -7,12 +7,13 @@ use crate::{
     dates::{Redating, RedatingStep, can_redate},
     format,
     keys::{
-        self, accounts, mixed_records::MIXED_RECORDS_FAMILY, objects, row_types::AccountRowType, versions,
-        versions::VersionRowKind,
+        self, accounts, mixed_records::MIXED_RECORDS_FAMILY, objects, parts, row_types::AccountRowType, uploads,
+        versions, versions::VersionRowKind,
     },
     queue::Message,
-    record::{BucketId, Object, ObjectHead},
+    record::{BucketId, Object, ObjectHead, Part, Upload},
     undo::{OBJECT_KIND, PreviousValue},
+    version::{DeleteMarker, VersionId},
 };
 use bulkhead_cell_limits::{REDATED_BYTES_PER_COMMAND, REDATED_ROWS_PER_COMMAND};
 use bulkhead_model::{AccountId, Timestamp};
@@ -75,6 +76,14 @@ impl<'t, 'a> Sweep<'t, 'a> {
             }
             RedatingStep::Versions(bucket) => {
                 let is_done = self.scan(versions::FAMILY, &bucket.0.to_be_bytes(), Self::redate_noncurrent)?;
+                if is_done { RedatingStep::Uploads(bucket) } else { step }
+            }
+            RedatingStep::Uploads(bucket) => {
+                let is_done = self.scan(uploads::FAMILY, &bucket.0.to_be_bytes(), Self::redate_upload)?;
+                if is_done { RedatingStep::Parts(bucket) } else { step }
+            }
+            RedatingStep::Parts(bucket) => {
+                let is_done = self.scan(parts::FAMILY, &bucket.0.to_be_bytes(), Self::redate_part)?;
                 if is_done { RedatingStep::Objects(BucketId(bucket.0 + 1)) } else { step }
             }
             RedatingStep::UndoRecords => {
@@ -146,9 +155,43 @@ impl<'t, 'a> Sweep<'t, 'a> {
         Ok(Some(format::decode(value)?))
     }
 
-    fn encode_redated(&self, object: Object) -> bytes::Bytes {
-        let modified_at = self.redating.correction.date(object.modified_at, self.transaction.time());
-        format::encode(&Object { modified_at, ..object }).into()
+    fn encode_redated(&self, mut object: Object) -> bytes::Bytes {
+        let now = self.transaction.time();
+        object.modified_at = self.redating.correction.date(object.modified_at, now);
+        if let Some(default) = object.provisional_retention.take() {
+            object.attributes.retention = Some(default.starting_at(now));
+        }
+        format::encode(&object).into()
+    }
+
+    /// Returns the corrected date, if `date` is in the future.
+    fn corrected(&self, date: Timestamp) -> Option<Timestamp> {
+        let now = self.transaction.time();
+        (date > now).then(|| self.redating.correction.date(date, now))
+    }
+
+    fn redate_delete_marker(&mut self, key: &[u8], value: &[u8], id: VersionId) -> Result<bool, StoreError> {
+        let marker: DeleteMarker = format::decode(value)?;
+        let Some(date) = self.corrected(marker.date(id)) else { return Ok(false) };
+        let value = format::encode(&DeleteMarker { corrected_date: Some(date), ..marker });
+        self.transaction.put_or_delete(versions::FAMILY, key, Some(value.into()));
+        Ok(true)
+    }
+
+    fn redate_upload(&mut self, key: &[u8], value: &[u8]) -> Result<bool, StoreError> {
+        let upload: Upload = format::decode(value)?;
+        let Some(initiated_at) = self.corrected(upload.initiated_at) else { return Ok(false) };
+        let value = format::encode(&Upload { initiated_at, ..upload });
+        self.transaction.put_or_delete(uploads::FAMILY, key, Some(value.into()));
+        Ok(true)
+    }
+
+    fn redate_part(&mut self, key: &[u8], value: &[u8]) -> Result<bool, StoreError> {
+        let part: Part = format::decode(value)?;
+        let Some(modified_at) = self.corrected(part.modified_at) else { return Ok(false) };
+        let value = format::encode(&Part { modified_at, ..part });
+        self.transaction.put_or_delete(parts::FAMILY, key, Some(value.into()));
+        Ok(true)
     }
 
     fn redate_current(&mut self, key: &[u8], value: &[u8]) -> Result<bool, StoreError> {
@@ -159,7 +202,12 @@ impl<'t, 'a> Sweep<'t, 'a> {
     }
 
     fn redate_noncurrent(&mut self, key: &[u8], value: &[u8]) -> Result<bool, StoreError> {
-        let VersionRowKind::Object(_) = versions::parse_key(key)?.1 else { return Ok(false) };
+        match versions::parse_key(key)?.1 {
+            VersionRowKind::Object(_) => {}
+            VersionRowKind::DeleteMarker(id) => return self.redate_delete_marker(key, value, id),
+            VersionRowKind::Pointer => return Ok(false),
+        }
+
         let Some(object) = self.future_object(value)? else { return Ok(false) };
         // An object from before versioning derives its id from its date, and the row's key contains that id.
         let value = self.encode_redated(Object { version: Some(object.version()), ..object });

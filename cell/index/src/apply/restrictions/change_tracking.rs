@@ -49,8 +49,8 @@ pub enum ChangeSource {
     Rewind(AccountId),
     /// The rows were changed to comply with restrictions from the control plane's directory.
     DirectoryRestrictions,
-    /// The rows are being imported or deleted together with the account's restrictions, so no restrictions are derived
-    /// from them.
+    /// The rows are being imported or deleted together with the account's restrictions, or change no access, so no
+    /// restrictions are derived from them.
     TransferOrDeletion,
 }
 
@@ -66,8 +66,10 @@ impl ChangeSource {
         ) = command
         {
             Self::DirectoryRestrictions
-        } else if let Command::Move(_) | Command::DeleteAccount { .. } | Command::Secret(SecretCommand::Reencrypt(_)) =
-            command
+        } else if let Command::Move(_)
+        | Command::DeleteAccount { .. }
+        | Command::Secret(SecretCommand::Reencrypt(_))
+        | Command::CorrectDates(_) = command
         {
             Self::TransferOrDeletion
         } else {

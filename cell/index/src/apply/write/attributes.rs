@@ -1,7 +1,10 @@
 //! Changes the tags, locks and ACL of a version, either at its owner's request or because S3 replication copies them
 //! from the source version to its replica. The bucket's usage does not change.
 
-use super::{ObjectRef, named_keys, newest_delete_marker, replication_status, with_default_retention, with_version_id};
+use super::{
+    ObjectRef, named_keys, newest_delete_marker, provisional_replica_retention, replication_status,
+    with_default_retention, with_version_id,
+};
 use crate::{
     apply::{ApplyResult, locks, restrictions, transaction::Transaction, usage},
     bookkeeping::BucketState,
@@ -96,6 +99,10 @@ pub(in crate::apply) fn change_attributes(
         *status = ReplicationStatus::for_replica(has_source_legal_hold, source_tags_digest);
     }
 
+    if matches!(change, ObjectChange::Retention { .. }) {
+        object.provisional_retention = None;
+    }
+
     let old_attributes = object.attributes.clone();
     restrictions::objects::track_override_of_unsent_writes(transaction, &state, &change)?;
     apply_change(&mut object.attributes, change, transaction.expiry_time())?;
@@ -129,6 +136,7 @@ pub(in crate::apply) fn update_replica(
     source: Object,
     legal_hold_policy: LegalHoldPolicy,
 ) -> ApplyResult<()> {
+    let is_retention_provisional = provisional_replica_retention(transaction, state, &source).is_some();
     let VersionAttributes { tags, retention, has_legal_hold, .. } =
         with_default_retention(state, source.attributes, source.modified_at)?;
     let (row, mut replica) = row_and_object(object_ref, stored_version).ok_or(Rejection::InvalidImport)?;
@@ -143,10 +151,15 @@ pub(in crate::apply) fn update_replica(
         apply_change(&mut replica.attributes, ObjectChange::Tags(tags), now)?;
     }
 
-    match apply_change(&mut replica.attributes, ObjectChange::Retention { retention, bypass_governance: false }, now) {
-        // If the source's retention would shorten the replica's, ignore the rejection and keep the replica's retention.
-        Ok(()) | Err(Rejection::ObjectLocked { .. }) => {}
-        Err(rejection) => return Err(rejection.into()),
+    // The replica was created with the provisional retention, and may have had it corrected since.
+    if !is_retention_provisional {
+        replica.provisional_retention = None;
+        let change = ObjectChange::Retention { retention, bypass_governance: false };
+        match apply_change(&mut replica.attributes, change, now) {
+            // If the source's retention would shorten the replica's, keep the replica's.
+            Ok(()) | Err(Rejection::ObjectLocked { .. }) => {}
+            Err(rejection) => return Err(rejection.into()),
+        }
     }
 
     let has_owner_legal_hold = replica.attributes.has_legal_hold && !status.has_source_legal_hold();

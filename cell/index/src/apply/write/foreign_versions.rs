@@ -32,7 +32,8 @@ impl BucketWriter<'_, '_> {
 
         let version = self.prepare_imported_version(key, origin)?;
         let etag = origin.etag.unwrap_or(object.etag);
-        let mut object = Object { modified_at: origin.modified_at, etag, version, ..object };
+        let mut object =
+            Object { modified_at: origin.modified_at, etag, version, provisional_retention: None, ..object };
         object.replication_status =
             self.imported_replication_status(object.version(), ReplicationCandidate::object(key, &object))?;
 

@@ -24,18 +24,18 @@ use super::{
 use crate::{
     bookkeeping::BucketState,
     command::{CommandResponse, DeleteResult, Rejection, WriteCondition},
-    format::V15,
+    format::{V15, V16},
     keys::{self, objects},
     notification::{Kind, ObjectEvent},
     record::{BucketId, Object, Usage},
     replication::{ReplicationCandidate, ReplicationStatus},
     sharing::BlobReferences,
-    version::{ClientVersionId, Version, VersionAttributes, VersionName, Versioning},
+    version::{ClientVersionId, DefaultRetention, Version, VersionAttributes, VersionName, Versioning},
     version_lookup::{self, StoredVersion},
 };
 pub(crate) use attributes::LegalHoldPolicy;
 pub(super) use attributes::{change_attributes, row_and_object, update_replica};
-use bulkhead_model::Timestamp;
+use bulkhead_model::{Timestamp, clock::is_far_ahead};
 use bulkhead_raft_store::StoreError;
 use bytes::Bytes;
 pub(super) use page_import::decode_error_to_rejection;
@@ -150,12 +150,13 @@ impl BucketWriter<'_, '_> {
             return self.put_imported(key, object, content, origin);
         }
 
+        let provisional_retention = provisional_default(self.transaction, &self.bucket_state, &object, now);
         let attributes = with_default_retention(&self.bucket_state, object.attributes, now)?;
         let NewVersion { version, removed_usage } =
             versions::prepare_new_version(self.transaction, &mut self.bucket_state, object_ref, current.as_ref())?;
         self.usage_change.remove(removed_usage);
 
-        let mut object = Object { modified_at: now, version, attributes, ..object };
+        let mut object = Object { modified_at: now, version, attributes, provisional_retention, ..object };
         if let Some(current) = current.as_ref().filter(|_| !matches!(content, ContentSource::Unsent)) {
             restrictions::objects::track_overwrite(
                 self.transaction,
@@ -208,10 +209,12 @@ impl BucketWriter<'_, '_> {
         legal_hold_policy: LegalHoldPolicy,
     ) -> ApplyResult<()> {
         let object_ref = ObjectRef { bucket: self.bucket, key };
+        let provisional_retention = provisional_replica_retention(self.transaction, &self.bucket_state, &object);
         let attributes = with_default_retention(&self.bucket_state, object.attributes, object.modified_at)?;
         let object = Object {
             replication_status: Some(legal_hold_policy.replica_status(attributes.has_legal_hold)),
             attributes,
+            provisional_retention,
             ..object
         };
         check_account_key(self.transaction, self.bucket_state.owner, object.encryption.as_ref())?;
@@ -387,6 +390,26 @@ fn with_default_retention(
             ..attributes
         }),
     }
+}
+
+/// Returns the bucket's default retention if it applies to an object and starts at a `date` that may be wrong.
+fn provisional_default(
+    transaction: &Transaction<'_>,
+    state: &BucketState,
+    object: &Object,
+    date: Timestamp,
+) -> Option<DefaultRetention> {
+    let is_unconfirmed = transaction.cell_format >= V16 && is_far_ahead(date, transaction.expiry_time());
+    state.mode.object_lock?.default_retention.filter(|_| is_unconfirmed && object.attributes.retention.is_none())
+}
+
+/// Returns the [`Object::provisional_retention`] of a replica, which may come from either bucket.
+fn provisional_replica_retention(
+    transaction: &Transaction<'_>,
+    state: &BucketState,
+    source: &Object,
+) -> Option<DefaultRetention> {
+    source.provisional_retention.or(provisional_default(transaction, state, source, source.modified_at))
 }
 
 /// Returns the replication status of a new or changed version: pending if a replication rule selects it, otherwise

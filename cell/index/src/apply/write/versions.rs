@@ -247,7 +247,9 @@ pub(super) fn store_delete_marker(
     version: Version,
     replication_status: Option<ReplicationStatus>,
 ) {
-    let marker = DeleteMarker { name: version.name, replication_status };
+    let now = transaction.time();
+    let corrected_date = dates::is_from_wrong_clock(transaction, version.id.written_at()).then_some(now);
+    let marker = DeleteMarker { name: version.name, replication_status, corrected_date };
     transaction.put(versions::delete_marker(object_ref.bucket, object_ref.key, version.id), &marker);
     store_pointer(transaction, object_ref, version);
 }
