@@ -4,10 +4,12 @@ use crate::{
     Connection,
     account_limits::{OPTIONAL_DETAILS_TIMEOUT, StorageUsage},
     account_ref::AccountRef,
-    endpoints::{accounts, backups, monitoring, rewind},
+    endpoints::{accounts, backups, cells, monitoring, operations, rewind, standbys},
 };
+use bulkhead_api::{ListUnsentRequest, OperationKind};
 use bulkhead_model::{
-    AccountId,
+    AccountId, CellId, NodeId,
+    api::cell::{NodeDisk, NodeDiskState},
     text::{format_bytes, format_count},
 };
 use std::{
@@ -80,9 +82,76 @@ pub async fn of_undo_log(api: &Connection, account: &AccountRef) -> String {
     format!("The account's whole undo log holds {amount}.")
 }
 
+/// The cells' reports count the writes that cannot be copied.
+pub async fn of_uncopied_writes(api: &Connection, account: &AccountRef) -> String {
+    let request = ListUnsentRequest::default();
+    let listing = api.call_with_body(standbys::LIST_UNSENT.with_ids(account), &request);
+    let Ok(Ok(listing)) = timeout(OPTIONAL_DETAILS_TIMEOUT, listing).await else {
+        return format!("They hold {UNKNOWN}, because the account's cell does not respond.");
+    };
+
+    let reports: Vec<_> = listing
+        .cells_pending_copy
+        .iter()
+        .filter_map(|pending| Some(format!("Last report of cell {}: {}", pending.cell, pending.reason.as_ref()?)))
+        .collect();
+    if reports.is_empty() { "No cell has reported how many there are.".into() } else { reports.join("\n") }
+}
+
+/// The first step of a write-off records what the cell held.
+pub async fn of_written_off_cell(api: &Connection, cell: &CellId) -> String {
+    let first_step = async {
+        let id = api.call(cells::SHOW.with_ids(cell)).await.ok()?.last_operation_id?;
+        let operation = api.call(operations::SHOW.with_ids(&id)).await.ok()?;
+        operation.steps.into_iter().next().filter(|_| operation.kind == OperationKind::DismantleCell)
+    };
+    let record = first_step.await.map(|step| format!(" The cell's record says: {}.", step.description));
+    format!("How much of its data exists nowhere else is not known.{}", record.unwrap_or_default())
+}
+
+/// `path` is the disk's mount point, or the node's directory in it.
+pub async fn of_disk(api: &Connection, cell: &CellId, node: NodeId, path: &str) -> String {
+    let reports = timeout(OPTIONAL_DETAILS_TIMEOUT, api.call(cells::STORAGE.with_ids(cell))).await;
+    let storage = reports
+        .ok()
+        .and_then(Result::ok)
+        .and_then(|reports| reports.nodes.into_iter().find(|report| report.node == node)?.storage);
+    let Some(storage) = storage else { return format!("The disk holds {UNKNOWN}, because its node does not respond.") };
+
+    let path = Path::new(path);
+    let node_dir = path.join(format!("{cell}-{node}"));
+    describe_disk(storage.disks.iter().find(|disk| [path, node_dir.as_path()].contains(&Path::new(&disk.path))))
+}
+
+fn describe_disk(disk: Option<&NodeDisk>) -> String {
+    // A node counts the chunks while it opens a disk, so it reports none for a disk that it could not open.
+    let is_counted = |disk: &&NodeDisk| {
+        disk.state == NodeDiskState::Healthy || disk.chunks > 0 && disk.state != NodeDiskState::Starting
+    };
+    match disk.filter(is_counted) {
+        Some(disk) => format!(
+            "The disk last held {} with {}, including those that have other copies.",
+            format_count(disk.chunks, "chunk"),
+            format_bytes(disk.live_bytes)
+        ),
+        None => format!("The disk holds {UNKNOWN}, because its node has not read it."),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn disk_that_was_not_read_is_not_empty() {
+        let describe = |state, chunks| {
+            describe_disk(Some(&NodeDisk { state, chunks, live_bytes: chunks << 20, ..NodeDisk::default() }))
+        };
+        assert!(describe(NodeDiskState::Failed, 3).contains("3 chunks with 3.0 MiB"));
+        assert!(describe(NodeDiskState::Healthy, 0).contains("0 chunks"));
+        assert!(describe(NodeDiskState::Missing, 0).contains(UNKNOWN));
+        assert!(describe(NodeDiskState::Starting, 3).contains(UNKNOWN));
+    }
 
     #[test]
     fn files_are_counted_once_and_a_failure_is_not_zero() {

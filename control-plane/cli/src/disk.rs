@@ -129,7 +129,8 @@ impl Command {
                 Ok(Output::new(text, &disk))
             }
             Self::Replace { node: (cell, node), disk, with, shared_device, lost, yes: confirmation } => {
-                let data_loss_warning = if lost { " Data that exists only on this disk will be lost." } else { "" };
+                let data_loss_warning =
+                    loss_warning(api, (&cell, node), &disk, lost && confirmation.will_prompt()).await;
                 confirmation.confirm(&format!(
                     "This replaces disk {disk} of node {cell}-{node} with an empty disk.{data_loss_warning}"
                 ))?;
@@ -150,7 +151,8 @@ impl Command {
                 Ok(Output::new(text, &new_disk))
             }
             Self::Remove { node: (cell, node), disk, lost, yes: confirmation } => {
-                let data_loss_warning = if lost { " Data that exists only on this disk will be lost." } else { "" };
+                let data_loss_warning =
+                    loss_warning(api, (&cell, node), &disk, lost && confirmation.will_prompt()).await;
                 confirmation
                     .confirm(&format!("This removes disk {disk} from node {cell}-{node}.{data_loss_warning}"))?;
 
@@ -166,6 +168,14 @@ impl Command {
             }
         }
     }
+}
+
+async fn loss_warning(api: &Connection, (cell, node): (&CellId, NodeId), disk: &str, is_needed: bool) -> String {
+    if !is_needed {
+        return String::new();
+    }
+    let amount = crate::deleted_amount::of_disk(api, cell, node, disk).await;
+    format!(" Data that exists only on this disk will be lost.\n{amount}")
 }
 
 #[derive(Serialize)]

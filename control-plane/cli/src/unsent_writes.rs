@@ -262,8 +262,15 @@ impl Unsent {
     }
 
     async fn abandon_versions(&self, api: &Connection) -> Result<Output, CliError> {
-        let warning = "This permanently deletes the unsent versions that could not be copied from the previous cell.";
-        self.confirmed.confirm(warning, &self.account.to_string())?;
+        if self.confirmed.will_warn() {
+            let amount = crate::deleted_amount::of_uncopied_writes(api, &self.account).await;
+            let warning = format!(
+                "This permanently deletes the unsent versions that could not be copied from the previous \
+                 cell.\n{amount}"
+            );
+            self.confirmed.confirm(&warning, &self.account.to_string())?;
+        }
+
         let abandon_result = api.call(standbys::ABANDON_UNSENT.with_ids(&self.account)).await?;
         let mut text = format!(
             "Abandoned {}.\n",

@@ -22,10 +22,12 @@ pub async fn discard_unsent_writes(
     cell: &CellId,
     confirmation: TypedConfirmation,
 ) -> Result<Output, CliError> {
-    confirmation.confirm(
-        &format!("This gives up all data that only cell {cell} has, including locked versions.\n"),
-        cell.as_str(),
-    )?;
+    if confirmation.will_warn() {
+        let amount = crate::deleted_amount::of_written_off_cell(api, cell).await;
+        let warning = format!("This gives up all data that only cell {cell} has, including locked versions.\n{amount}");
+        confirmation.confirm(&warning, cell.as_str())?;
+    }
+
     api.call(recovery::DISCARD_UNSENT_WRITES.with_ids(&cell)).await?;
     Ok(Output::message(format!("Gave up the data of cell {cell}.")))
 }

@@ -132,6 +132,7 @@ def test_restored_account_is_not_deleted_as_empty_while_its_cell_may_return(flee
 
     assert f"written-off cell {home}" in fleet.fails("account", "delete", account.id, "--yes")
 
+    assert "last known size" in fleet.fails("cell", "write-off", home, "--discard-writes")
     fleet.run("cell", "write-off", home, "--discard-writes", "--yes")
     fleet.run("account", "delete", account.id, "--yes")
 

@@ -111,7 +111,8 @@ def test_a_deposed_cell_keeps_what_it_cannot_hand_over_until_the_operator_gives_
     wait("the reason", lambda: "plain/damaged0" in fleet.run("account", "unsent", account.id).output)
     assert [standby["state"] for standby in fleet.json("account", "standby")] == ["deposed"]
     wait("the intact version", lambda: kept(fleet, account) == [("plain", "whole0")])
-    assert "--yes" in fleet.fails("account", "unsent", account.id, "--abandon")
+    warning = fleet.fails("account", "unsent", account.id, "--abandon")
+    assert "--yes" in warning and f"cell {home}: 1 unsent write cannot be copied" in warning, warning
     assert "plain/damaged0" in fleet.run("account", "unsent", account.id, "--abandon", "--yes").output
     fleet.caught_up()
     (file,) = (one["file"] for one in fleet.json("account", "unsent", account.id, "--download", "saved")["versions"])
