@@ -6,7 +6,10 @@ use crate::{
     limits::backups::{PAUSE_TOLERANCE, START_COMPARISON_WAIT},
     upgrade,
 };
-use bulkhead_hosting::files::write_atomically;
+use bulkhead_hosting::{
+    error::{HostError, io_error_at},
+    files::write_atomically,
+};
 use bulkhead_model::Timestamp;
 use bulkhead_raft_store::StoreError;
 use bulkhead_service::{durable::not_found_as_none, env::Clock};
@@ -102,19 +105,19 @@ impl TargetClaimState {
     pub fn change_provisional_claims(
         &self,
         change: impl FnOnce(Option<TargetClaims>) -> Option<TargetClaims>,
-    ) -> Result<(), String> {
+    ) -> Result<(), HostError> {
         let file = &self.provisional_file;
         let mut stored = self.provisional_claims.lock();
         let claims = change(stored.clone());
         match &claims {
             Some(claims) => {
                 let text = serde_json::to_string(claims).expect("plain data");
-                write_atomically(file, &text).map_err(|error| error.to_string())?;
+                write_atomically(file, &text)?;
             }
             // The file must not return after a power cut, because it would replace newer claims.
             None => not_found_as_none(fs::remove_file(file))
                 .and_then(|_| fs::File::open(file.parent().unwrap_or(file))?.sync_all())
-                .map_err(|error| format!("{}: {error}", file.display()))?,
+                .map_err(io_error_at(file))?,
         }
 
         *stored = claims;

@@ -22,7 +22,7 @@ pub fn run(changes: &mut ChangeSet<'_>, command: DeclarationCommand) -> ApplyRes
         DeclarationCommand::UpdateDeclaredItems { id, updates, has_more } => {
             let key = require_room(changes, &id, ITEMS_PREFIX)?;
             let mut record = items(changes.view, &id)?;
-            record.update(updates, has_more).map_err(|reason| Rejection::Conflict { reason })?;
+            record.update(updates, has_more).map_err(|error| Rejection::Conflict { reason: error.to_string() })?;
             changes.put(keys::META, key, &record);
         }
         DeclarationCommand::SetDeclarationProblem { id, problem: Some(problem) } => {

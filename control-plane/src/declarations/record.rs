@@ -37,10 +37,14 @@ pub struct ItemsRecord {
     pub items: BTreeMap<String, String>,
 }
 
+#[derive(Debug, thiserror::Error)]
+#[error("the declaration has too many items; divide them between several accounts")]
+pub struct TooManyItemsError;
+
 impl ItemsRecord {
     /// # Errors
     /// Fails if the record has become too large to be stored.
-    pub fn update(&mut self, updates: ItemUpdates, has_more: bool) -> Result<(), String> {
+    pub fn update(&mut self, updates: ItemUpdates, has_more: bool) -> Result<(), TooManyItemsError> {
         self.is_complete |= !has_more;
         for (item, value) in updates {
             match value {
@@ -50,7 +54,7 @@ impl ItemsRecord {
         }
 
         if self.items.iter().map(|(item, value)| item.len() + value.len()).sum::<usize>() > DECLARATION_BYTES_MAX {
-            return Err("the declaration has too many items; divide them between several accounts".into());
+            return Err(TooManyItemsError);
         }
         Ok(())
     }

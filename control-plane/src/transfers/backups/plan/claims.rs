@@ -105,7 +105,8 @@ async fn change_file(
 ) -> Result<(), BackupError> {
     let state = cx.target_claims.clone();
     let result = cx.env.tasks.run_blocking_work(move || state.change_provisional_claims(change)).await;
-    result.map_err(|error| error.to_string()).flatten().map_err(BackupError::Unavailable)
+    let result = result.map_err(|error| BackupError::Unavailable(error.to_string()))?;
+    result.map_err(|error| BackupError::Unavailable(error.to_string()))
 }
 
 fn require_writer(role: TargetRole) -> Result<(), BackupError> {

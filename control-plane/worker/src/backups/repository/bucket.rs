@@ -18,7 +18,11 @@ use bulkhead_s3_client::{
     Request, Signer,
     responses::{Listing, ListingEntry, S3Error, is_retryable, parse_error, root_element_name, wrong_region_hint},
 };
-use bulkhead_service::{Env, client::ExternalClient};
+use bulkhead_service::{
+    Env,
+    client::{ClientError, ExternalClient},
+    env::UnfinishedTaskError,
+};
 use bytes::Bytes;
 use http::{Method, Response, StatusCode, Uri};
 use md5::Md5;
@@ -62,6 +66,17 @@ impl Provider {
             Self::Gcs => ("content-md5", BASE64.encode(Md5::digest(body))),
         }
     }
+}
+
+/// The reason that a request got no response.
+#[derive(Debug, thiserror::Error)]
+enum SendError {
+    #[error(transparent)]
+    Credentials(#[from] BackupError),
+    #[error(transparent)]
+    Signing(#[from] UnfinishedTaskError),
+    #[error(transparent)]
+    Request(#[from] ClientError),
 }
 
 pub struct BucketStore {
@@ -176,7 +191,7 @@ impl BucketStore {
     }
 
     /// Sends a request. While the clock has jumped, the store accepts only the right one of the two times.
-    async fn send_once(&self, request: Request) -> Result<Response<Bytes>, String> {
+    async fn send_once(&self, request: Request) -> Result<Response<Bytes>, SendError> {
         let Some(jump) = self.env.clock.jump() else {
             return self.sign_and_send(request, self.env.clock.wall_time()).await;
         };
@@ -187,7 +202,7 @@ impl BucketStore {
         self.sign_and_send(request, jump.trusted_time).await
     }
 
-    async fn sign_and_send(&self, request: Request, now: Timestamp) -> Result<Response<Bytes>, String> {
+    async fn sign_and_send(&self, request: Request, now: Timestamp) -> Result<Response<Bytes>, SendError> {
         let credential = self.credentials.current().await?;
         let request = request.session_token(credential.session_token);
         let region = self.credentials.region.clone();
@@ -196,9 +211,8 @@ impl BucketStore {
         let origin = self.origin.clone();
 
         // Signing hashes the body, which is slow for a large file, so it runs on a blocking thread.
-        let signed = self.env.tasks.run_blocking_work(move || request.sign(&signer, &origin, now)).await;
-        let request = signed.map_err(|error| error.to_string())?.map_err(|error| error.to_string())?;
-        self.client.call(request, S3_REQUEST_TIMEOUT, READ_BYTES_MAX).await.map_err(|error| error.to_string())
+        let request = self.env.tasks.run_blocking_work(move || request.sign(&signer, &origin, now)).await??;
+        Ok(self.client.call(request, S3_REQUEST_TIMEOUT, READ_BYTES_MAX).await?)
     }
 
     fn request_error(&self, operation: &str, (status, body): (StatusCode, Bytes)) -> BackupError {

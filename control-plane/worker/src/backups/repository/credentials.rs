@@ -92,7 +92,7 @@ impl CredentialsFile {
             )?,
             Some(CredentialSource::Container) => require(
                 ECSCredentialProvider::new().provide_credential(cx).await?,
-                "the control plane needs AWS_CONTAINER_CREDENTIALS_FULL_URI or AWS_CONTAINER_CREDENTIALS_RELATIVE_URI",
+                "the process needs AWS_CONTAINER_CREDENTIALS_FULL_URI or AWS_CONTAINER_CREDENTIALS_RELATIVE_URI",
             )?,
             Some(CredentialSource::WebIdentity) => {
                 let provider = AssumeRoleWithWebIdentityCredentialProvider::new()
@@ -101,7 +101,7 @@ impl CredentialsFile {
                     .with_regional_sts_endpoint();
                 require(
                     provider.provide_credential(cx).await?,
-                    "the control plane needs AWS_ROLE_ARN and AWS_WEB_IDENTITY_TOKEN_FILE",
+                    "the process needs AWS_ROLE_ARN and AWS_WEB_IDENTITY_TOKEN_FILE",
                 )?
             }
         };
@@ -168,8 +168,8 @@ impl Credentials {
 
     /// Returns the current credentials. Rereads the file for every request, because a backup can run longer than the
     /// temporary access key with which it started is valid.
-    pub async fn current(&self) -> Result<Credential, String> {
-        let credentials_file = self.read_credentials_file().await.map_err(|error| error.to_string())?;
+    pub async fn current(&self) -> Result<Credential, BackupError> {
+        let credentials_file = self.read_credentials_file().await?;
         let mut cached = self.cached.lock().await;
         let cached_if_valid_for = |margin: Duration| {
             let (_, credential) = cached.as_ref().filter(|(cached_file, _)| *cached_file == credentials_file)?;
@@ -189,7 +189,9 @@ impl Credentials {
             Err(error) => {
                 let reason =
                     format!("cannot get credentials for the role in {}: {:#}", self.file, anyhow::Error::new(error));
-                let Some(credential) = cached_if_valid_for(Duration::ZERO) else { return Err(reason) };
+                let Some(credential) = cached_if_valid_for(Duration::ZERO) else {
+                    return Err(BackupError::Unavailable(reason));
+                };
                 tracing::warn!(why = reason, "the backup target's current credentials are used until they expire");
                 Ok(credential)
             }
