@@ -171,7 +171,7 @@ impl<'a> Agent<'a> {
         let response: RegisterServerResponse = match call.await {
             Ok(response) => response,
             Err(ClientError::Rejected { status, error }) if status.is_client_error() && error.code != REVOKED_CODE => {
-                bail!("the control plane rejected this server: {}", error.message)
+                bail!("this server could not be registered: {}", error.message)
             }
             Err(error) => return Ok(Err(error.to_string())),
         };

@@ -314,7 +314,9 @@ impl Server {
                     tokio::time::sleep(RETRY_PAUSE / 50).await;
                 }
             };
-            timeout(PART_READY_TIMEOUT, is_current).await.context("the router has not received a routing table")?;
+            timeout(PART_READY_TIMEOUT, is_current)
+                .await
+                .context("the list of accounts and buckets could not be loaded")?;
         }
 
         if let Some(address) = self.layout.public.metrics {

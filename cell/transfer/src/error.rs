@@ -17,7 +17,7 @@ pub enum TransferError {
     StorageFormatTooOld(u8),
     #[error(
         "the copy is too far behind the change feed: the account changes faster than it can be copied, copying stopped \
-         for a day, or a cell was recovered from an older index"
+         for a day, or the account was restored, or recovered from an older index"
     )]
     TooFarBehindFeed,
     #[error(

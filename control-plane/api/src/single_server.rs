@@ -2,30 +2,22 @@
 //! a router and a control plane. The code that writes a message is shared with fleets, and need not know its reader.
 
 /// Phrases that are too specific to be part of a tenant's name or key. Earlier entries take precedence.
-const SPECIFIC_PHRASES: [(&str, &str); 25] = [
+const SPECIFIC_PHRASES: [(&str, &str); 17] = [
     (
         "give every control plane machine the same target and key, and every worker the same target, at the same paths",
         "check that the target is mounted or reachable, and that the server can read its key and credentials",
     ),
     ("mounted on every control plane machine and worker", "mounted"),
-    ("no control plane node can read", "the server cannot read"),
     ("unless their cell is lost", "unless the server's disk is lost"),
-    ("because the cell has no other node", "until this is fixed"),
-    ("no other node has a copy", "there is no other copy"),
-    ("no node has a copy of", "there is no intact copy of"),
-    ("no other cell or backup has", "no backup has"),
-    ("searching other cells and backups", "searching the backups"),
-    ("the account's other cells and the backup target are", "the backup target is"),
+    ("into the account. If the cell is lost, write it off first", "into the account"),
+    ("exists in cell standalone. If that cell is lost, write it off first", "already exists"),
     ("An account cannot span cells", "The disk may fill up first"),
-    ("damaged on all nodes", "damaged"),
-    ("all requests to the cell fail", "all requests fail"),
     ("have them emptied, or move their accounts", "have them emptied"),
     ("any node of cell standalone", "the server"),
     (
         "Start the server or the local fleet (`bulkhead dev up`), or specify --endpoint",
         "Start the server, or see its log",
     ),
-    ("on a control plane host that has this file", "on the server"),
     ("lost together with the fleet", "lost together with it"),
     ("outside the fleet", "outside the server"),
     ("Cell standalone", "The server"),
@@ -88,6 +80,10 @@ mod tests {
     #[test]
     fn parts_become_the_server_but_commands_and_keys_stay() {
         assert_eq!(reword("the node's log on host standalone"), "the server's log on the server");
+        assert_eq!(
+            reword_listing("Account a exists in cell standalone. If that cell is lost, write it off first.\n"),
+            "Account a already exists.\n"
+        );
         for text in ["bulkhead usage --cell standalone", "bulkhead cell jobs standalone", "the cells", "a/the node"] {
             assert_eq!(reword(text), text);
         }

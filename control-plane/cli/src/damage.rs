@@ -29,7 +29,7 @@ pub fn format_objects(objects: &[DamagedObject]) -> String {
         let state = if object.is_unrecoverable { "no intact copy exists" } else { "searching for an intact copy" };
         format!("  {object}, in cell {}: {state}\n", object.cell)
     };
-    let heading = if objects.is_empty() { "" } else { "These objects are damaged on all nodes and cannot be read:\n" };
+    let heading = if objects.is_empty() { "" } else { "These objects are damaged and cannot be read:\n" };
     objects.iter().map(format_line).fold(heading.to_owned(), |text, line| text + &line)
 }
 

@@ -106,8 +106,8 @@ pub async fn paused_actions_notice(api: &Connection, accounts: Vec<AccountId>) -
     let mut text = describe_paused_actions(api, &actions_by_account).await;
     if actions_by_account.iter().any(|entry| entry.error.is_some()) {
         text.push_str(
-            "Check lifecycle rules and pending KMS key deletions now: a cell that is not fully upgraded does not pause \
-             or postpone them.\n",
+            "Check lifecycle rules and pending KMS key deletions now: an unfinished upgrade can keep them from being \
+             paused or postponed.\n",
         );
     }
 

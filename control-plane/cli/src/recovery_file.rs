@@ -233,7 +233,7 @@ fn read_required(file: &Path) -> Result<Secret, CliError> {
 
     Err(CliError::Failed(format!(
         "the recovery file was not saved, because {} cannot be read: {reason}.\nRun `sudo bulkhead recovery-file save \
-         FILE` on a control plane host that has this file.",
+         FILE` on a machine that has this file.",
         file.display()
     )))
 }

@@ -30,7 +30,7 @@ def test_account_is_not_backed_up_while_the_key_is_wrong(fleet, account):
     key_file.write_text(os.urandom(32).hex())
     check_now(fleet)
     wait("the warning", lambda: "does not match" in health(fleet) and "Backups: 0 of" in health(fleet))
-    assert "no control plane node can read" in fleet.run("backup", "list").stdout
+    assert "the latest backup cannot be read" in fleet.run("backup", "list").stdout
     assert "backup-target-on-fleet-host" not in problems(fleet)
 
     key_file.write_text(key)

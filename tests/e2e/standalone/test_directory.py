@@ -130,6 +130,19 @@ def test_messages_select_the_server_and_name_none_of_its_parts(server):
     start_message = "\n".join(re.findall(r" INFO .*", server.logs()))
     assert f"bulkhead --data {server.data} health" in start_message
     texts = [health(), start_message, server.run("server", "--help").stdout]
+    commands = [
+        "backup start --all",
+        "backup list",
+        "backup list root",
+        "backup restore root",
+        "backup restore --all",
+        "account timers root",
+        "rollout finish --yes",
+        "clock confirm",
+        "backup detach",
+        "backup take-over --yes",
+    ]
+    texts += [server.run(*command.split(), check=False).verbatim_output for command in commands]
     assert server.stop() == 0
     for text in [*texts, server.fails("account", "list")]:
-        assert not re.search(r"\b(cells?|routers?|control plane)\b", text), text
+        assert not re.search(r"\b(cells?|routers?|control.plane)\b", text, re.IGNORECASE), text

@@ -115,10 +115,8 @@ fn detect_problems(
     }
 
     let Some(report) = current_report(cx, id, record) else {
-        all_problems.push(rules::health_unknown_problem(
-            &format!("cell {id}"),
-            "the status of its nodes has not been collected yet",
-        ));
+        all_problems
+            .push(rules::health_unknown_problem(&format!("cell {id}"), "its status has not been collected yet"));
         return all_problems;
     };
 

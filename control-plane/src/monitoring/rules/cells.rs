@@ -31,7 +31,7 @@ pub fn check_cell(
             ProblemKind::CellDown,
             &subject,
             format!("not serving requests: {reason}"),
-            "all requests to the cell fail",
+            "all requests of its accounts fail",
             remediation,
         ));
     }

@@ -37,23 +37,21 @@ pub fn replace_counts_with_damaged_objects(
 
     problems.extend(existing_objects.iter().take(DAMAGED_OBJECTS_LISTED_MAX).map(|object| {
         let (description, remediation) = match object.is_unrecoverable {
-            true => {
-                ("no other cell or backup has an intact copy", "ask the tenant to upload the object again or delete it")
-            }
+            true => ("no intact copy exists", "ask the tenant to upload the object again or delete it"),
             false => (
-                "searching other cells and backups for an intact copy",
-                "wait; if this persists, check that the account's other cells and the backup target are reachable",
+                "searching for an intact copy",
+                "wait; if this persists, check that the backup target and any other copy of the account are reachable",
             ),
         };
 
         let subject = format!("object {object}, in cell {cell}");
-        let description = format!("damaged on all nodes; {description}");
+        let description = format!("damaged; {description}");
         outage(ProblemKind::DataUnreadable, &subject, description, "the object cannot be read", remediation)
     }));
 
     if existing_objects.len() > DAMAGED_OBJECTS_LISTED_MAX {
         let description = format!(
-            "at least {} damaged on all nodes",
+            "at least {} damaged",
             text::format_count(existing_objects.len() - DAMAGED_OBJECTS_LISTED_MAX, "more object")
         );
 
@@ -72,7 +70,7 @@ fn unavailable_problems(cell: &CellId, objects: &[DamagedObject]) -> Vec<Detecte
     let subjects =
         objects.iter().take(DAMAGED_OBJECTS_LISTED_MAX).map(|object| format!("object {object}, in cell {cell}"));
     let overflow_subject = (objects.len() > DAMAGED_OBJECTS_LISTED_MAX).then(|| format!("more objects in cell {cell}"));
-    let description = "too many disks or nodes are out of service";
+    let description = "too many disks or machines are out of service";
     let remediation = "return them to service; if a disk's data is permanently lost, run bulkhead disk replace --lost";
     subjects
         .chain(overflow_subject)

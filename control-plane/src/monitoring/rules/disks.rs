@@ -40,7 +40,7 @@ pub(super) fn storage_problems(node: &str, storage: &NodeStorage, slow_operation
 
     if storage.chunks_without_intact_copy > 0 {
         let description =
-            format!("no node has a copy of {}", text::format_count(storage.chunks_without_intact_copy, "chunk"));
+            format!("there is no intact copy of {}", text::format_count(storage.chunks_without_intact_copy, "chunk"));
         problems.push(outage(
             ProblemKind::DataUnreadable,
             subject,

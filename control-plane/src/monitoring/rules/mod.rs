@@ -102,7 +102,7 @@ pub fn directory_recovery_problem(
         (true, _) => ("being recovered; backups are paused".to_owned(), "buckets cannot be created"),
         (false, 0) => return None,
         (false, _) => (
-            format!("{} with the cells", text::format_count(conflict_count, "conflict")),
+            format!("{} with the stored data", text::format_count(conflict_count, "conflict")),
             "some buckets or accounts may be unreachable",
         ),
     };

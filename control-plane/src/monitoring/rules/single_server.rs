@@ -9,7 +9,7 @@ use bulkhead_api::{
 /// The beginnings of the subjects that are a part of the server.
 const PARTS: [&str; 5] = ["router", "control plane", "control-plane", "hosts", "standalone-1"];
 /// A remedy that contains one of these works only in a fleet.
-const FLEET_REMEDIES: [&str; 10] = [
+const FLEET_REMEDIES: [&str; 12] = [
     "bulkhead node ",
     "bulkhead disk ",
     "bulkhead host list",
@@ -20,6 +20,8 @@ const FLEET_REMEDIES: [&str; 10] = [
     "replace-node",
     "other nodes",
     "the stopped nodes",
+    "that router or node",
+    "the routers' s3 port",
 ];
 
 pub fn adapt(report: &mut HealthReport) {
@@ -35,7 +37,10 @@ fn adapt_problem(problem: &mut Problem) {
         subject if PARTS.iter().any(|part| subject.starts_with(part)) => "the server".into(),
         subject => reword_listing(subject),
     };
-    problem.description = reword(&problem.description);
+    problem.description = match problem.kind {
+        ProblemKind::RouterDown => "does not accept S3 requests".into(),
+        _ => reword(&problem.description),
+    };
 
     let impact = &problem.tenant_impact;
     problem.tenant_impact = match problem.kind {
@@ -76,7 +81,7 @@ mod tests {
     use super::*;
     use crate::monitoring::rules::{
         cells::check_disk_rollback, directory_recovery_problem, directory_snapshot_problem, health_unknown_problem,
-        hosts::down_host_problem, secrets::stalled_rotation,
+        hosts::down_host_problem, process_problems, secrets::stalled_rotation,
     };
     use bulkhead_model::{NodeId, Timestamp, api::cell::IndexRecovery};
     use std::time::Duration;
@@ -88,6 +93,8 @@ mod tests {
         let detected = [
             check_disk_rollback(&"standalone".parse().expect("a valid name"), &recovery, at).expect("a problem"),
             directory_recovery_problem(true, false, 0).expect("a problem"),
+            directory_recovery_problem(false, false, 2).expect("a problem"),
+            process_problems(&[], &[NodeId(1)], NodeId(1), Duration::from_hours(1), at).remove(0),
             directory_snapshot_problem(NodeId(1), Duration::from_hours(9), Duration::from_hours(1)).expect("a problem"),
             down_host_problem(&"standalone".parse().expect("a valid name"), "it appears to be down"),
             health_unknown_problem("node standalone-1", "the node does not report its background jobs"),

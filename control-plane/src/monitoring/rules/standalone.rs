@@ -50,7 +50,7 @@ pub fn disk_space_problem(
 /// Rewrites a problem of a standalone cell, its node or its host, so that it assumes no other node.
 pub fn adapt(problem: &mut DetectedProblem) {
     if problem.tenant_impact == NO_IMPACT_WHILE_OTHERS_RUN {
-        problem.tenant_impact = "requests may fail, because the cell has no other node".into();
+        problem.tenant_impact = "requests may fail until this is fixed".into();
     }
 
     problem.remediation = match problem.kind {
@@ -62,7 +62,7 @@ pub fn adapt(problem: &mut DetectedProblem) {
              or {RESTORE_ADVICE}"
         ),
         ProblemKind::DiskSlow => "stop other programs that use the disk".into(),
-        ProblemKind::IndexDamaged | ProblemKind::NodeWiped => format!("no other node has a copy, so {RESTORE_ADVICE}"),
+        ProblemKind::IndexDamaged | ProblemKind::NodeWiped => format!("there is no other copy, so {RESTORE_ADVICE}"),
         ProblemKind::NodeNotReady => "wait; if this persists, check the log of `bulkhead server`".into(),
         ProblemKind::CopiesMissing => {
             problem.description = "some chunks are missing or damaged".into();

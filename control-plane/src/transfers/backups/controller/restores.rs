@@ -154,7 +154,7 @@ async fn attempt_restore(
     };
 
     let Some(cell_client) = cell_client else {
-        let error = BackupError::Refused("the cell was written off, or the account was deleted".into());
+        let error = BackupError::Refused("the destination was written off, or the account was deleted".into());
         return if has_failed { Ok(()) } else { Err(error) };
     };
 

@@ -215,7 +215,7 @@ async fn choose_destination(
             let new_cell = DrillCell::plan(cx, hosts, account, backup_point).await?;
             Ok(Some(Destination { cell: new_cell.id.clone(), last_epoch: Epoch(0), new_cell: Some(new_cell) }))
         }
-        (Err(reasons), None) => Err(HttpError::conflict(format!("no cell can accept the restored account: {reasons}"))),
+        (Err(reasons), None) => Err(HttpError::conflict(format!("the account cannot be restored: {reasons}"))),
     }
 }
 

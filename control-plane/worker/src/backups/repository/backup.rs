@@ -119,7 +119,7 @@ async fn append_backup(
 
     let backup_point = write_backup(handle.clone()).await?;
     if backup_point.at > repository.env.clock.wall_time().plus(CLOCK_AHEAD_MAX) {
-        let reason = "the backup is dated in the future; synchronize the clocks of the workers and the control plane";
+        let reason = "the backup is dated in the future; check the clock of each machine that takes part in backups";
         return Err(BackupError::Unavailable(reason.into()));
     }
 

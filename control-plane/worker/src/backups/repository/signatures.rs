@@ -27,7 +27,7 @@ pub struct BackupSignature {
 }
 
 pub(super) fn altered_error(file: &str) -> BackupError {
-    BackupError::Damaged { file: file.to_owned(), reason: "not what the cell has signed".into() }
+    BackupError::Damaged { file: file.to_owned(), reason: "not what was signed when it was backed up".into() }
 }
 
 impl BackupRepository {
