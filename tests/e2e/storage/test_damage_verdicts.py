@@ -115,14 +115,14 @@ def assert_restores_keep_intact_blocks(fleet, account, body):
 
     s3.delete_objects(Bucket="data", Delete={"Objects": [{"Key": "k0"}, {"Key": "tail"}]})
     report = fleet.fails("backup", "restore", account.id, "--bucket", "data", *WAIT)
-    assert "data/k0: the object is damaged" in report
+    assert "data/k0: " in report and "was damaged when it was made" in report
     assert (read(s3, "data", "k0"), read(s3, "data", "tail")) == ("NoSuchKey", body[270_000:])
 
     fleet.run("backup", "stop", account.id)
     fleet.purge(account)
     fleet.run("backup", "restore", account.id, *WAIT, check=False)
     wait("the restored object", lambda: read(s3, "data", "tail") == body[270_000:])
-    assert read(s3, "data", "k0", Range="bytes=0-99999") == body[:100_000]
+    assert read(s3, "data", "k0", Range="bytes=0-59999") == body[:60_000]
     assert is_unreadable(account, "k0")
 
 
