@@ -28,7 +28,7 @@ use crate::{
     },
 };
 use bulkhead_api::{BackupPoint, BackupTarget, RestoreOutcome};
-use bulkhead_model::{AccountId, CellId, api::cell::RESTRICTIONS, restrictions::Restriction};
+use bulkhead_model::{AccountId, CellId, api::cell::RESTRICTIONS, clock::is_far_ahead, restrictions::Restriction};
 use bulkhead_transfer::{backup, call::Call};
 use bulkhead_worker::{
     backups::{
@@ -226,6 +226,11 @@ async fn back_up(cx: &Context, account: AccountId) -> Result<(), BackupError> {
     match &result {
         Ok(backup_point) => {
             tracing::info!(%account, chain = backup_point.chain, written = backup_point.written_bytes, "backup finished")
+        }
+        // A clock that returns makes the running backup fail. The backup stays due, and starts again at once.
+        Err(error) if is_far_ahead(started_at, cx.env.clock.wall_time()) => {
+            tracing::info!(%account, why = error, "the clock went back during a backup");
+            return Ok(());
         }
         Err(error) => tracing::warn!(%account, why = error, "backup failed and will be retried"),
     }

@@ -74,6 +74,7 @@ impl DueBackups {
             || has_clock_gone_back
         {
             self.backup_tracker.reset();
+            self.start_round();
         }
 
         self.backup_tracker.visit_changes(directory, |change| {
@@ -334,6 +335,7 @@ mod tests {
         assert_eq!([take(&mut due, now), take(&mut due, now)], [vec![account], vec![]]);
         due.start_round();
         assert_eq!(take(&mut due, now), [account]);
+        assert_eq!([take(&mut due, now.plus(days(1))), take(&mut due, now)], [vec![], vec![account]], "clock returned");
 
         let record = backups::read::backup(&fixture.cx.directory.local_view(), account).expect("readable");
         let expected_due_at = record.expect("started").backup.due_at;

@@ -54,6 +54,15 @@ impl Timeline<'_> {
         self.check_server().await
     }
 
+    /// Sometimes corrects the clock during a backup.
+    pub(super) async fn set_right_clock(&mut self, step: Step) -> Checked {
+        if self.clock_error_ms != 0 && step.with_chance_one_in("during a backup", 2) {
+            self.run_command(&format!("backup start {} --wait 0", self.fleet.account_id(step.account))).await;
+            self.fleet.sleep_ms(step.pick("correct after", &[50, 100, 200, 400])).await;
+        }
+        self.return_clock(pick_restart(step)).await
+    }
+
     /// Corrects the clock if it is wrong, and checks that the server recovers without an operator.
     pub(super) async fn return_clock(&mut self, restart: Option<CrashKind>) -> Checked {
         if self.clock_error_ms == 0 {

@@ -161,7 +161,7 @@ impl Timeline<'_> {
             "roll-back" => self.roll_back(step).await,
             "run-copy" => self.run_copy(step).await,
             "wrong-clock" => self.set_wrong_clock(step).await,
-            "right-clock" => self.return_clock(pick_restart(step)).await,
+            "right-clock" => self.set_right_clock(step).await,
             "switch-off" => self.switch_off(step).await,
             name => panic!("{name} is not an action of the seeds from {FIRST_SEED} on"),
         }

@@ -31,7 +31,7 @@ fn describe(problem: &Problem) -> String {
 }
 
 impl Timeline<'_> {
-    async fn run_command(&self, command_line: &str) -> CommandResult {
+    pub(super) async fn run_command(&self, command_line: &str) -> CommandResult {
         self.fleet.run_cli_and_record("command", None, command_line.into()).await
     }
 
