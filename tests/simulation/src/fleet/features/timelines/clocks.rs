@@ -38,6 +38,8 @@ impl Timeline<'_> {
 
     /// Lets enough time pass for the lifecycle job and the other periodic jobs to run.
     pub(super) async fn let_jobs_run(&self) {
+        // Skipped time would make the requests of a backup that the last step has started time out.
+        self.fleet.sleep_ms(REACTION_MS).await;
         self.fleet.jump_clocks(2 * MINUTE_MS).await;
         self.fleet.sleep_ms(REACTION_MS).await;
     }
