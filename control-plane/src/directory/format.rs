@@ -179,6 +179,11 @@ records! {
     Rejection => "a refusal";
 }
 
+/// Whether the commands of a directory with this format can carry an expiry time.
+pub fn has_expiry_time(format_version: u8) -> bool {
+    format_version >= V14
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

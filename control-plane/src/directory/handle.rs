@@ -92,7 +92,7 @@ impl Directory {
         let time = self.env.clock.wall_time();
         let expiry_time = self.expiry_time();
         let sends_expiry_time = bulkhead_model::clock::ClockJump::between(time, expiry_time).is_some()
-            && crate::upgrade::TIME_CORRECTION.is_open_at(self.replica.format_version());
+            && format::has_expiry_time(self.replica.format_version());
         let envelope = command.encode(time, Some(caller::current_name()), sends_expiry_time.then_some(expiry_time));
         let outcome = match self.replica.propose(envelope.into(), deadline).await {
             Ok(outcome) => outcome,
