@@ -56,6 +56,11 @@ pub async fn open_chunk_stores(
     stores
 }
 
+/// Leaves only the first `count` nodes in the topology. A chunk counts as missing only if all nodes respond.
+pub fn keep_nodes(store: &ChunkStore, count: usize) {
+    store.set_topology(Topology::new(members().into_iter().take(count).collect()));
+}
+
 /// Opens node 1, whose Raft group is not formed yet.
 pub async fn open_node(
     dir: &Path,

@@ -147,6 +147,7 @@ async fn move_loses_only_the_damaged_block_of_a_chunk() {
     let len = encrypted_size(CHUNK_BYTES);
     let second_block = read(&source, CHUNK_BYTES..len).await.expect("intact");
     source.corrupt_first_chunk();
+    crate::testing::keep_nodes(&source.transfer_service.node.chunks, source.disks.len());
     source.transfer_service.node.chunks.record_lost(first_chunk(&source), true);
 
     let shortened = source.transfer_service.read_chunk(first_chunk(&source).blob, 0, len - 1).await;
