@@ -198,8 +198,7 @@ impl CertificateRenewer {
         }
 
         let serial = Rng::from_os().u128().to_be_bytes();
-        // Backdated, because the verifier's clock may be slightly behind.
-        let renewed_der = certificate.reissue(serial, (now.minus(DAY), expires_at), |body| self.key.sign(body))?;
+        let renewed_der = certificate.reissue(serial, (valid_from(now), expires_at), |body| self.key.sign(body))?;
 
         // Verify the new certificate, so that the file is never replaced with an invalid one.
         match self.authority.verify(&renewed_der, now) {
@@ -219,11 +218,15 @@ fn ca_params(days: u32, clock: &Clock) -> Result<CertificateParams, Error> {
 }
 
 fn certificate_params(hosts: Vec<String>, name: &str, days: u32, clock: &Clock) -> Result<CertificateParams, Error> {
-    let now = SystemTime::from(clock.machine_time());
+    let now = clock.machine_time();
     let mut params = CertificateParams::new(hosts)?;
     params.distinguished_name.push(DnType::CommonName, name);
-    // Valid from long ago, because the verifier's clock may be behind, or this one may be years ahead.
-    params.not_before = (now - DAY).min(SystemTime::UNIX_EPOCH + VALID_FROM).into();
-    params.not_after = (now + DAY * days).into();
+    params.not_before = SystemTime::from(valid_from(now)).into();
+    params.not_after = SystemTime::from(now.plus(DAY * days)).into();
     Ok(params)
+}
+
+/// Certificates are valid from long ago, because the verifier's clock may be behind, or this one may be years ahead.
+fn valid_from(now: Timestamp) -> Timestamp {
+    now.minus(DAY).min(Timestamp(0).plus(VALID_FROM))
 }
