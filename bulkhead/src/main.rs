@@ -36,7 +36,7 @@ fn main() -> ExitCode {
             Some("bulkhead-dns") => (c"bulkhead-dns", bulkhead_dns::command::main),
             Some("bulkhead-control-plane") => (c"bulkhead-control-plane", bulkhead_control_plane::program::main),
             Some("bulkhead-worker") => (c"bulkhead-worker", bulkhead_worker::program::main),
-            Some("bulkhead-host") => (c"bulkhead-host", bulkhead_agent::program::main),
+            Some("bulkhead-host") => (c"bulkhead-host", run_agent),
             Some("bulkhead-loadtest") => (c"bulkhead-loadtest", bulkhead_loadtest::program::main),
             Some(_) | None => (c"bulkhead", run_cli),
         };
@@ -44,6 +44,10 @@ fn main() -> ExitCode {
     // Set the name that `ps` and `pgrep` show. A failure is harmless.
     let _ = rustix::thread::set_name(name);
     program()
+}
+
+fn run_agent() -> ExitCode {
+    bulkhead_agent::program::start(|host_dir, clock| Ok(bulkhead_cli::renew_host_certificates(host_dir, clock)?))
 }
 
 fn run_router() -> ExitCode {

@@ -20,7 +20,9 @@ use bulkhead_hosting::{
 use bulkhead_service::{
     Env,
     client::Client,
-    config, health,
+    config,
+    env::Clock,
+    health,
     http::{self, ListenerOptions},
     open_files, shutdown,
     telemetry::{self, LogFormat, ProcessIdentity, TelemetryConfig},
@@ -67,10 +69,14 @@ pub struct Arguments {
     metrics_address: Option<SocketAddr>,
 }
 
+/// Renews the host's expiring certificates if it has the CA's key, and returns whether it did. The executable supplies
+/// it, because the agent does not depend on the CA's code.
+pub type RenewCertificates = fn(&HostDir, &Clock) -> anyhow::Result<bool>;
+
 /// Runs the program with the arguments of this process.
 #[tokio::main]
-pub async fn main() -> ExitCode {
-    shutdown::report_exit("bulkhead-host", run(Arguments::parse()).await)
+pub async fn start(renew_certificates: RenewCertificates) -> ExitCode {
+    shutdown::report_exit("bulkhead-host", run(Arguments::parse(), renew_certificates).await)
 }
 
 /// State shared between the loops.
@@ -83,7 +89,7 @@ struct SharedState {
     admin_addresses: BTreeMap<String, SocketAddr>,
 }
 
-async fn run(arguments: Arguments) -> anyhow::Result<()> {
+async fn run(arguments: Arguments, renew_certificates: RenewCertificates) -> anyhow::Result<()> {
     let host_dir = HostDir::new(&arguments.data)?;
     let env = Env::system();
     let logging = TelemetryConfig { format: LogFormat::Text, ..TelemetryConfig::default() };
@@ -111,6 +117,13 @@ async fn run(arguments: Arguments) -> anyhow::Result<()> {
     let labels = vec![("host", identity.name.to_string())];
     let _telemetry = telemetry::init(&env, &logging, &ProcessIdentity { service: "bulkhead-host", labels })?;
     open_files::raise_open_file_limit()?;
+
+    // After a failure, the certificates may still be valid for a while.
+    match renew_certificates(&host_dir, &env.clock) {
+        Ok(false) => {}
+        Ok(true) => tracing::info!("renewed this host's certificates, which had expired or would soon"),
+        Err(error) => tracing::error!(%error, "cannot renew this host's expiring certificates"),
+    }
 
     let transport = TransportSecurity::open(Some(&host_dir.mutual_tls_files()), &[], &env)?;
     let control_plane_client = ControlPlaneClient {

@@ -99,6 +99,7 @@ pub use fleet::format_certificate;
 pub use fleet_file::unattended;
 pub use operation::{WaitOption, watch};
 pub use output::Output;
+pub use tls::renew_host_certificates;
 
 use bulkhead_api::endpoints;
 use bulkhead_hosting::server_state::ServerState;

@@ -31,6 +31,9 @@ pub const DEV_CERTIFICATE_VALIDITY_DAYS: u32 = 3_650;
 /// Default validity of a CA that an operator creates, and of the certificates that it issues.
 pub const DEFAULT_CA_VALIDITY_DAYS: u32 = 3_650;
 pub const CERTIFICATE_VALIDITY_DAYS: u32 = 90;
+
+/// `bulkhead tls renew`, and a control-plane host that starts, renew the certificates that expire within this time.
+pub const CERTIFICATE_RENEWAL_DAYS: u32 = 30;
 /// Port at which the CLI looks for a control plane by default.
 pub const DEFAULT_API_PORT: u16 = 9002;
 /// How long `dev up` waits for another `dev up` in the same data directory.

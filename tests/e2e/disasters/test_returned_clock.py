@@ -151,7 +151,8 @@ def test_session_from_a_jump_does_not_work_again_on_its_date(server):
 @pytest.mark.release
 def test_three_servers_work_as_before_when_their_time_source_returns(hosts):
     tenant = Tenant(hosts)
-    with clock_ahead(hosts, 100):
+    # Their certificates are valid for a year.
+    with clock_ahead(hosts, 400):
         tenant.write_during_jump()
 
     hosts.start()

@@ -6,6 +6,7 @@ mod revoke;
 
 #[cfg(any(test, fuzzing))]
 pub use renew::fuzz;
+pub use renew::renew_host_certificates;
 
 use super::{CliError, GlobalOptions, Output};
 use crate::{

@@ -2,7 +2,12 @@
 //! needs is the CA's.
 
 use super::{CliError, Output};
-use crate::{limits::CERTIFICATE_VALIDITY_DAYS, server_code::CertificateRenewer};
+use crate::{
+    limits::{CERTIFICATE_RENEWAL_DAYS, CERTIFICATE_VALIDITY_DAYS},
+    server_code::{CertificateRenewer, TLS_CERTIFICATE_VALIDITY_DAYS},
+};
+use bulkhead_agent::secrets::describe_certificate;
+use bulkhead_hosting::{error::io_error_at, host_dir::HostDir, protocol::FleetSecret};
 use bulkhead_model::Timestamp;
 use bulkhead_service::{
     durable,
@@ -30,7 +35,7 @@ pub struct Renew {
     #[arg(required = true, value_name = "PATH")]
     paths: Vec<PathBuf>,
     /// Renew certificates that expire within this many days.
-    #[arg(long, value_name = "DAYS", default_value_t = 30)]
+    #[arg(long, value_name = "DAYS", default_value_t = CERTIFICATE_RENEWAL_DAYS)]
     within: u32,
     /// Renew all certificates, regardless of when they expire.
     #[arg(long, conflicts_with = "within")]
@@ -63,6 +68,26 @@ enum RenewalStatus {
     #[serde(rename = "foreign")]
     NotIssuedByThisCa,
     Failed,
+}
+
+/// Renews the expiring certificates of a host that has the CA's key, and returns whether there were any. The control
+/// plane cannot do that after a long shutdown or a jump of the clock, because it needs these certificates to start.
+///
+/// # Errors
+/// Fails if a certificate that is due cannot be renewed.
+pub fn renew_host_certificates(host_dir: &HostDir, clock: &Clock) -> Result<bool, CliError> {
+    let cutoff = clock.machine_time().plus(Duration::from_hours(24) * CERTIFICATE_RENEWAL_DAYS);
+    let mut paths = vec![host_dir.mutual_tls_files().certificate];
+    paths.extend(host_dir.role_certificates()?.into_iter().map(|(_, file)| file));
+    paths.retain(|file| describe_certificate(file).is_some_and(|certificate| certificate.expires_at <= cutoff));
+    let ca_key = host_dir.secret_file(FleetSecret::CaKey);
+    if paths.is_empty() || !ca_key.try_exists().map_err(io_error_at(&ca_key))? {
+        return Ok(false);
+    }
+
+    let authority = host_dir.file_path("tls");
+    Renew { authority, paths, within: 0, all: true, days: TLS_CERTIFICATE_VALIDITY_DAYS }.run(clock)?;
+    Ok(true)
 }
 
 impl Renew {
