@@ -21,6 +21,7 @@ CARGO_TARGET_DIR ?= target
 BIN := $(CARGO_TARGET_DIR)/debug
 BULKHEAD := $(BIN)/bulkhead
 LOADTEST := $(BIN)/bulkhead-loadtest
+LOADTEST_OF_PROGRAMS = BULKHEAD_BIN_DIR=$(abspath $(or $(PROGRAMS),$(BIN))) $(or $(PROGRAMS),$(BIN))/bulkhead-loadtest
 export BULKHEAD_BIN_DIR := $(abspath $(BIN))
 # Cargo does not use the job server of make. Without this, it warns that it cannot connect to it.
 export CARGO_MAKEFLAGS :=
@@ -36,7 +37,7 @@ STAGE = .ci/timed $(CARGO_TARGET_DIR)/stages.csv $@
 
 .DEFAULT_GOAL := help
 .PHONY: help up down observe test unit test-console test-package release-check verify terraform fix bench bench-coding bench-transfers bench-dedup bench-disks bench-fleet bench-guests bench-import bench-peers bench-standalone bench-tables certify compare neighbours overload gray chaos runbooks sim sim-fleet crash partition corrupt wipe moves events rewind downgrade deleted-keys fill reclaim table index write-rate start-time fleet mutants fuzz package clean needs build
-.PHONY: e2e test-rust test-background test-build needs-clients needs-all-clients verify-code verify-rust verify-docs verify-scripts release-package release-e2e release-sim release-drills release-speed
+.PHONY: e2e test-rust test-background test-build needs-clients needs-all-clients verify-code verify-rust verify-docs verify-scripts release-package release-e2e release-sim release-drills release-limits policy-cost release-speed soak
 
 help: ## list all commands
 	@grep -hE '^[a-z0-9-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/^([a-z0-9-]+):.*## /\1\t/' | expand -t 15
@@ -75,8 +76,8 @@ test-console: test-build needs-clients ## test the web console in Chromium; part
 test-package: test-build needs-clients ## test each installation method on a clean system; part of e2e; needs root
 	@$(PYTEST) tests/e2e/package -m 'not release'
 
-release-check: ## run what CI leaves out: rustdoc and the following six targets, which take several hours
-	@$(MAKE) --jobs 1 --keep-going verify-docs release-package release-e2e release-sim release-drills release-speed mutants
+release-check: ## run what CI leaves out: rustdoc and the following eight targets, which take several hours
+	@$(MAKE) --jobs 1 --keep-going verify-docs release-package release-e2e release-sim release-drills release-limits policy-cost release-speed mutants
 
 release-package: package test-build needs-all-clients ## test the optimised package with each installation method, and on three and nine hosts
 	@BULKHEAD_PACKAGE_DIR=$(abspath $(CARGO_TARGET_DIR)/package) $(PYTEST) tests/e2e/package
@@ -91,6 +92,17 @@ release-sim: needs ## run the Rust tests with more seeds for the simulations and
 	@SIM_LONG=1 $(TEST_BUILD) .ci/nextest --workspace --tests
 
 release-drills: chaos crash partition corrupt wipe runbooks deleted-keys ## run the fault drills at their full length
+
+# Every benchmark runs, even if an earlier one fails.
+release-limits: $(if $(PROGRAMS),,build) ## run the benchmarks of overwrites, slow transfers and memory at their full size; needs root (PROGRAMS=DIR)
+	@status=0; for benchmark in idle-memory memory-cap slow-transfers \
+		'overwrites --standalone' 'overwrites --standalone --size 4KiB' \
+		'overwrites --private-cluster' 'overwrites --private-cluster --size 4KiB'; do \
+		echo "== $$benchmark"; $(LOADTEST_OF_PROGRAMS) $$benchmark || status=1; \
+	done; exit $$status
+
+policy-cost: needs ## print the time of one decision with the most expensive policies that are accepted; fail above 1 ms
+	@cargo run --example policy_cost
 
 release-speed: $(if $(PROGRAMS),,build) ## fail if requests are more than 3% slower than in the last release (RELEASE=COMMIT or DIR; PROGRAMS=DIR)
 	@.ci/compare-release $(or $(PROGRAMS),$(BIN)) $(RELEASE)
@@ -189,6 +201,10 @@ gray: build ## measure how a slow node, a failing cell and slow clients affect o
 
 chaos: build ## kill nodes, the router and whole cells of a private cluster under load; verify every object (ROUNDS=10)
 	@$(LOADTEST) chaos --private-cluster --rounds $(ROUNDS)
+
+soak: SECONDS = 7200
+soak: $(if $(PROGRAMS),,build) ## run mixed work on three nearly full nodes; verify every object; memory, disk use and latency must be level; needs root (SECONDS=7200 SEED=1 PROGRAMS=DIR)
+	@$(LOADTEST_OF_PROGRAMS) soak --private-cluster --seconds $(SECONDS) --seed $(SEED)
 
 sim: needs ## simulate a cell, routers and clients for a range of seeds; stop at the first that fails (SEEDS=100 FIRST=1)
 	@$(TEST_BUILD) cargo test --workspace --test sim -- seeds --first $(FIRST) --count $(SEEDS)

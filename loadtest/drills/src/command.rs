@@ -3,8 +3,9 @@
 
 use crate::scenario::{
     bench, bigobject, chaos, coding, compare, corrupt, crash, deleted_keys, disks, events, fault_rounds, fill,
-    graynode, growth, listing, load, moves, neighbours, null, overload, partition, powercut, racers, reclaim,
-    rejection, rewind, runbooks, sickcell, slowclients, standalone, warp, wipe,
+    graynode, growth, listing, load, moves, neighbours, null, overload, overwrites, partition, powercut, racers,
+    reclaim, rejection, rewind, runbooks, sickcell, slow_transfers, slowclients, small_machine, soak, standalone, warp,
+    wipe,
 };
 use bulkhead_loadtest::program;
 use clap::{Parser, Subcommand};
@@ -116,6 +117,26 @@ enum Command {
     Graynode(graynode::GrayNodeOptions),
     /// Measure how thousands of slow clients affect other clients
     Slowclients(slowclients::SlowClientsOptions),
+    /// Overwrite objects on nearly full disks (requires root)
+    ///
+    /// Fails if an upload is refused, or if the last quarter of the run has less than a third of the rate of the first
+    /// twentieth. Then verifies every object.
+    Overwrites(overwrites::Options),
+    /// Run thousands of slow transfers under a memory cap (requires root)
+    ///
+    /// Starts a temporary standalone server. Fails if a transfer fails, or another client's GETs become slow.
+    SlowTransfers(slow_transfers::Options),
+    /// Offer a server more than fits under its memory cap (requires root)
+    ///
+    /// Starts a temporary standalone server. Fails if it is killed, or an upload fails despite retries.
+    MemoryCap(small_machine::MemoryCapOptions),
+    /// Measure the resident memory of an idle standalone server
+    IdleMemory(small_machine::IdleMemoryOptions),
+    /// Run mixed work for hours on nearly full disks (requires root)
+    ///
+    /// Includes overwrites, events, lifecycle rules, backups and restarts, and verifies every object. Fails unless
+    /// memory, descriptors, disk use and latency are level in the second half.
+    Soak(soak::Options),
     /// Compare the performance of two S3 services
     ///
     /// Runs the same workload on each service alternately, and reports throughput, latency, CPU time and disk flushes.
@@ -197,6 +218,11 @@ async fn execute(command: Command) -> anyhow::Result<()> {
         Command::Sickcell(options) => sickcell::run(&options).await,
         Command::Graynode(options) => graynode::run(&options).await,
         Command::Slowclients(options) => slowclients::run(&options).await,
+        Command::Overwrites(options) => overwrites::run(&options).await,
+        Command::SlowTransfers(options) => slow_transfers::run(&options).await,
+        Command::MemoryCap(options) => small_machine::exceed_memory_cap(&options).await,
+        Command::IdleMemory(options) => small_machine::measure_idle_memory(&options).await,
+        Command::Soak(options) => soak::run(&options).await,
         Command::Compare(options) => compare::run(&options).await,
         Command::Measure(options) => compare::measure::run(&options).await,
         Command::Fairness(options) => compare::fairness::run(&options).await,

@@ -13,7 +13,7 @@ const PERIOD: Duration = Duration::from_millis(10);
 
 /// The root directories of cgroup v1 and cgroup v2.
 const CGROUP_V1_ROOT: &str = "/sys/fs/cgroup/cpu";
-const CGROUP_V2_ROOT: &str = "/sys/fs/cgroup";
+pub const CGROUP_V2_ROOT: &str = "/sys/fs/cgroup";
 
 /// A cgroup with a CPU quota. Dropping it moves the processes back to their previous cgroups.
 #[derive(Debug)]
@@ -52,7 +52,7 @@ impl CpuQuota {
         }
 
         for pid in pids {
-            let previous_cgroup = root.join(read_cgroup(*pid, is_v1)?.trim_start_matches('/'));
+            let previous_cgroup = root.join(read_cgroup(*pid, is_v1.then_some("cpu"))?.trim_start_matches('/'));
             write(&cpu_quota.cgroup.join("cgroup.procs"), &pid.to_string())?;
             cpu_quota.previous_cgroups.push((*pid, previous_cgroup));
         }
@@ -73,12 +73,13 @@ impl Drop for CpuQuota {
     }
 }
 
-fn write(file: &Path, text: &str) -> anyhow::Result<()> {
+pub fn write(file: &Path, text: &str) -> anyhow::Result<()> {
     fs::write(file, text).with_context(|| format!("writing {text:?} to {}", file.display()))
 }
 
-/// Returns the path of a process's CPU cgroup, relative to the root of its hierarchy.
-fn read_cgroup(pid: u32, is_v1: bool) -> anyhow::Result<String> {
+/// Returns the path of a process's cgroup, relative to the root of its hierarchy: that of `v1_controller`, or else that
+/// of version 2.
+pub fn read_cgroup(pid: u32, v1_controller: Option<&str>) -> anyhow::Result<String> {
     let file = format!("/proc/{pid}/cgroup");
     let text = fs::read_to_string(&file).with_context(|| format!("reading {file}"))?;
     let parse_line = |line: &str| {
@@ -86,10 +87,11 @@ fn read_cgroup(pid: u32, is_v1: bool) -> anyhow::Result<String> {
         let _hierarchy = fields.next()?;
         let controllers = fields.next()?;
         let cgroup = fields.next()?;
-        let is_cpu_hierarchy =
-            if is_v1 { controllers.split(',').any(|controller| controller == "cpu") } else { controllers.is_empty() };
-        is_cpu_hierarchy.then(|| cgroup.to_owned())
+        controllers
+            .split(',')
+            .any(|controller| controller == v1_controller.unwrap_or_default())
+            .then(|| cgroup.to_owned())
     };
 
-    text.lines().find_map(parse_line).with_context(|| format!("{file} names no group for CPU"))
+    text.lines().find_map(parse_line).with_context(|| format!("{file} lists no such group"))
 }

@@ -13,6 +13,7 @@ mod idle_priority;
 mod limits;
 #[cfg(test)]
 mod load_engine_tests;
+mod memory_cap;
 mod powercut;
 mod scenario;
 mod service_under_test;

@@ -104,3 +104,41 @@ pub const BENCH_VISIBILITY_TIMEOUT_SECONDS: u32 = 600;
 pub const EVENTS_MOVE_TIMEOUT: Duration = Duration::from_secs(10 * 60);
 /// The longest pause between the uploads of a client during the account move in the `events` test.
 pub const UPLOAD_PAUSE_MAX: Duration = Duration::from_secs(5);
+/// The time for which an AWS SDK waits for a response, and its longest pause before a retry.
+pub const SDK_TIMEOUT: Duration = Duration::from_secs(60);
+pub const SDK_BACKOFF_MAX: Duration = Duration::from_secs(20);
+/// The number of intervals in which `overwrites` measures the rate.
+pub const OVERWRITE_INTERVALS: u32 = 20;
+/// The lowest rate of overwrites in the last quarter of a run, relative to the rate in its first interval.
+pub const OVERWRITE_RATE_RATIO_MIN: f64 = 1.0 / 3.0;
+/// The number of distant clients that share a source address. A server limits the connections from one address.
+pub const CONNECTIONS_PER_SOURCE: u32 = 100;
+/// The TCP segment size and the socket buffers of a distant client.
+pub const SLOW_LINK_SEGMENT_BYTES: u32 = 1400;
+pub const SLOW_LINK_BUFFER_BYTES: u32 = 64 << 10;
+/// The interval at which a slow client transfers its next bytes.
+pub const SLOW_LINK_TICK: Duration = Duration::from_millis(500);
+/// The size, interval and p99 latency limit of the GETs that run beside slow transfers.
+pub const FAST_GET_BYTES: u64 = 1_000_000;
+pub const FAST_GET_INTERVAL: Duration = Duration::from_millis(100);
+pub const FAST_GET_P99_MAX: Duration = Duration::from_millis(100);
+/// The header bytes that an unfinished request sends.
+pub const UNFINISHED_HEADER_BYTES: usize = 30_000;
+/// The time over which unfinished requests arrive, and for which each tries to connect and send.
+pub const UNFINISHED_ARRIVAL_DURATION: Duration = Duration::from_secs(2);
+pub const UNFINISHED_SEND_TIMEOUT: Duration = Duration::from_secs(4);
+/// The number of intervals in which `soak` takes its samples.
+pub const SOAK_INTERVALS: u32 = 40;
+/// The number of clients in `soak` that send mixed requests, and of those that measure latency.
+pub const SOAK_CLIENT_COUNT: u64 = 2;
+/// The interval between the small requests of a client in `soak`.
+pub const SOAK_REQUEST_INTERVAL: Duration = Duration::from_millis(200);
+/// The size of the objects that fill the disks in `soak`, and the interval between their overwrites.
+pub const SOAK_OBJECT_BYTES: u64 = 1 << 20;
+pub const SOAK_OVERWRITE_INTERVAL: Duration = Duration::from_millis(500);
+/// The longest day of lifecycle rules in `soak`.
+pub const SOAK_DAY_SECONDS_MAX: u64 = 60;
+/// Time within which a backup in `soak` must finish.
+pub const SOAK_BACKUP_TIMEOUT: Duration = Duration::from_secs(15 * 60);
+/// Time after the last upload of `soak` within which all events must have arrived, and all objects have expired.
+pub const SOAK_DRAIN_TIMEOUT: Duration = Duration::from_secs(10 * 60);

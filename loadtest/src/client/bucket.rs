@@ -1,6 +1,7 @@
-//! S3 bucket operations of the load test's client: create, list and delete.
+//! S3 bucket operations of the load test's client: create, list, configure and delete.
 
 use super::{
+    body::Payload,
     outcome::Outcome,
     raw::RawRequest,
     session::{S3Target, Session},
@@ -10,8 +11,10 @@ use crate::{
     clock,
     limits::{AVAILABILITY_TIMEOUT, RESPONSE_BYTES_MAX},
 };
+use base64::{Engine as _, engine::general_purpose::STANDARD};
 use http::Method;
 use serde::Deserialize;
+use sha2::{Digest as _, Sha256};
 use std::sync::Arc;
 
 #[derive(Deserialize)]
@@ -67,6 +70,18 @@ impl Session {
     /// Creates a bucket.
     pub async fn create_bucket(&mut self, bucket: &str) -> Outcome<()> {
         self.send(RawRequest::new(Method::PUT, bucket, "")).await.map(|_| ())
+    }
+
+    /// Replaces a bucket's lifecycle rules with one that deletes the objects under `prefix` after a day.
+    pub async fn expire_after_one_day(&mut self, bucket: &str, prefix: &str) -> Outcome<()> {
+        let filter = format!("<Filter><Prefix>{prefix}</Prefix></Filter>");
+        let rule = format!("<ID>expire</ID>{filter}<Status>Enabled</Status><Expiration><Days>1</Days></Expiration>");
+        let body = format!("<LifecycleConfiguration><Rule>{rule}</Rule></LifecycleConfiguration>");
+        let request = RawRequest::new(Method::PUT, bucket, "")
+            .with_query("lifecycle", "")
+            .with_header("x-amz-checksum-sha256", STANDARD.encode(Sha256::digest(&body)))
+            .with_payload(Payload::Bytes(body.into()));
+        self.send(request).await.map(drop)
     }
 
     /// Deletes an empty bucket.

@@ -327,7 +327,8 @@ impl LocalCluster {
             .with_context(|| format!("cannot parse the output of `bulkhead {}`", arguments.join(" ")))
     }
 
-    async fn run_cli_with_timeout(
+    /// Like [`Self::run_cli`], with another time limit and more environment variables.
+    pub async fn run_cli_with_timeout(
         &self,
         time_limit: Duration,
         arguments: &[&str],

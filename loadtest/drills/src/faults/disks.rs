@@ -20,12 +20,22 @@ impl LoopDisks {
     ///
     /// # Errors
     /// Fails if a disk cannot be created or mounted. This requires root, `mkfs.ext4` and loop devices.
-    pub fn mount_all(fleet_dir: &Path, disk_bytes: u64) -> anyhow::Result<Self> {
+    pub fn mount_all(fleet_dir: &Path, cells: &[&str], disk_bytes: u64) -> anyhow::Result<Self> {
         let mut disks = Self { mount_points: Vec::new() };
-        for (cell, node) in ["c1", "c2"].into_iter().flat_map(|cell| (1..=3).map(move |node| (cell, node))) {
+        for (cell, node) in cells.iter().flat_map(|cell| (1..=3).map(move |node| (cell, node))) {
             let image = fleet_dir.join("disks").join(format!("{cell}-{node}"));
             disks.mount(&image, &fleet_dir.join(format!("cells/{cell}/{node}/data")), disk_bytes)?;
         }
+        Ok(disks)
+    }
+
+    /// Mounts one empty disk at `mount_point`, and keeps its content in the file `image`.
+    ///
+    /// # Errors
+    /// Fails in the same cases as [`Self::mount_all`].
+    pub fn mount_one(image: &Path, mount_point: &Path, disk_bytes: u64) -> anyhow::Result<Self> {
+        let mut disks = Self { mount_points: Vec::new() };
+        disks.mount(image, mount_point, disk_bytes)?;
         Ok(disks)
     }
 
@@ -38,7 +48,8 @@ impl LoopDisks {
         File::create(image).and_then(|file| file.set_len(disk_bytes)).context("making a disk's file")?;
         // `-m 0` reserves no blocks for root, so that all free space can be used.
         run_program("mkfs.ext4", &["-q".as_ref(), "-F".as_ref(), "-m".as_ref(), "0".as_ref(), image])?;
-        run_program("mount", &["-o".as_ref(), "loop,discard".as_ref(), image, mount_point])?;
+        run_program("mount", &["-o".as_ref(), "loop,discard".as_ref(), image, mount_point])
+            .context("a small disk needs root")?;
         self.mount_points.push(mount_point.to_owned());
         fs::remove_dir(mount_point.join("lost+found")).context("emptying a new disk")
     }
@@ -61,6 +72,5 @@ impl Drop for LoopDisks {
 pub fn check_supported() -> anyhow::Result<()> {
     const DISK_BYTES: u64 = 16 << 20;
     let directory = tempfile::tempdir()?;
-    let mut disks = LoopDisks { mount_points: Vec::new() };
-    disks.mount(&directory.path().join("image"), &directory.path().join("point"), DISK_BYTES)
+    LoopDisks::mount_one(&directory.path().join("image"), &directory.path().join("point"), DISK_BYTES).map(drop)
 }

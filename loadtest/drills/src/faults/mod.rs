@@ -9,6 +9,7 @@ mod network;
 pub mod outage;
 mod power;
 mod private_cluster;
+mod slow_link;
 mod standalone_server;
 
 pub use bit_flips::flip_bits;
@@ -17,7 +18,8 @@ pub use kill::{PausedProcess, SignalError, VictimProcess};
 pub use network::{Network, NetworkHost};
 pub use outage::Victims;
 pub use private_cluster::{CapacityLimits, ClusterOptions, PrivateCluster};
-pub use standalone_server::StandaloneServer;
+pub use slow_link::{SlowLink, connect_as_distant_client};
+pub use standalone_server::{ServerOptions, StandaloneServer};
 
 use anyhow::Context as _;
 use std::{ffi::OsStr, process::Command};

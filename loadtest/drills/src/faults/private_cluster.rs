@@ -50,6 +50,10 @@ pub struct ClusterOptions {
     /// Cells declare a higher request capacity than this machine can generate, so that test load never makes a cell
     /// stop accepting new accounts.
     pub high_request_capacity: bool,
+    /// The fleet has only the cell `c1`.
+    pub one_cell: bool,
+    /// Cells use the erasure coding of the blueprint `dev-coded`.
+    pub erasure_coding: bool,
 }
 
 /// The capacity of a cell.
@@ -102,6 +106,9 @@ impl ClusterOptions {
         if self.s3_tls {
             arguments.push("--tls".to_owned());
         }
+        if self.one_cell {
+            arguments.push("--one-cell".to_owned());
+        }
         if self.three_control_plane_nodes {
             arguments.push("--control-planes=3".to_owned());
         }
@@ -151,6 +158,9 @@ impl PrivateCluster {
         modify_blueprint: impl FnOnce(&mut Blueprint),
     ) -> anyhow::Result<Self> {
         let mut blueprint = options.apply_to(TemporaryFleet::blueprint()?);
+        if options.erasure_coding {
+            blueprint.redundancy = Blueprint::parse(include_str!("../../../../blueprints/dev-coded.toml"))?.redundancy;
+        }
         modify_blueprint(&mut blueprint);
 
         let required_free_bytes =
@@ -163,7 +173,8 @@ impl PrivateCluster {
 
         let power_cut_volumes =
             options.power_cut_seed.map(|seed| PowerCutVolumes::mount_all(directory.path(), seed)).transpose()?;
-        let disks = options.disk_bytes.map(|bytes| LoopDisks::mount_all(directory.path(), bytes)).transpose()?;
+        let cells: &[&str] = if options.one_cell { &["c1"] } else { &["c1", "c2"] };
+        let disks = options.disk_bytes.map(|bytes| LoopDisks::mount_all(directory.path(), cells, bytes)).transpose()?;
 
         let fleet =
             TemporaryFleet::start(&binaries_dir, Arc::clone(&directory), &blueprint, &options.dev_up_arguments())

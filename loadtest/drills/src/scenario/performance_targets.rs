@@ -1,8 +1,12 @@
 //! Prints each result of a benchmark with whether it met its performance target, and collects the missed targets.
 
 use anyhow::Context as _;
-use bulkhead_loadtest::load::{GroupResult, LoadReport, RequestKind};
+use bulkhead_loadtest::{
+    limits::REPORTED_VIOLATIONS_MAX,
+    load::{GroupResult, LoadReport, RequestKind},
+};
 use bulkhead_model::certification::Slo;
+use std::collections::BTreeMap;
 
 #[derive(Default)]
 pub(super) struct PerformanceTargets(Vec<String>);
@@ -12,6 +16,15 @@ impl PerformanceTargets {
         println!("{:<6} {message}", if is_met { "ok" } else { "MISSED" });
         if !is_met {
             self.0.push(message);
+        }
+    }
+
+    /// Records whether no request failed, and prints the first kinds of errors.
+    pub fn record_failures(&mut self, requests: &str, succeeded: u64, errors: &BTreeMap<String, u64>) {
+        let failed: u64 = errors.values().sum();
+        self.record(failed == 0, format!("{failed} of {} {requests} failed", failed + succeeded));
+        for (error, count) in errors.iter().take(REPORTED_VIOLATIONS_MAX) {
+            println!("       {count} times {error}");
         }
     }
 

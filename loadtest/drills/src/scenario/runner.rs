@@ -135,6 +135,13 @@ impl Fixture {
         self.cluster.run_cli(&[&["account"], command, &[&account], options].concat()).await
     }
 
+    /// Raises the account's rate limits, which are a share of what the blueprint declares, beyond this machine's speed.
+    pub async fn lift_rate_limits(&self) -> anyhow::Result<()> {
+        let requests = ["--read-requests=1000000", "--write-requests=1000000"];
+        let bytes = ["--bytes-in=1024GiB", "--bytes-out=1024GiB"];
+        self.cluster.set_account_limits(self.account_id, &[requests, bytes].concat()).await
+    }
+
     /// The move of the drill's account out of the cell `from`, if one is listed.
     pub async fn account_move(&self, from: &CellId) -> anyhow::Result<Option<AccountMove>> {
         let overview: MoveOverview = self.cluster.run_cli_json(&["account", "moves"]).await?;

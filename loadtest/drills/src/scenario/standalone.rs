@@ -7,12 +7,11 @@ use super::{
     traffic::{TrafficClients, TrafficProfile},
 };
 use crate::{
-    faults::StandaloneServer,
+    faults::{ServerOptions, StandaloneServer},
     limits::{FAULT_DELAY_MAX, STANDALONE_CLIENT_COUNT},
     powercut,
 };
 use anyhow::Context as _;
-use bulkhead_loadtest::load::LoadAccount;
 use clap::Args;
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 use std::time::Duration;
@@ -46,7 +45,8 @@ pub async fn run(options: &StandaloneOptions) -> anyhow::Result<()> {
     let mut rng = StdRng::seed_from_u64(seed);
     let mut first_start_duration = Duration::ZERO;
     for number in 0..=first_starts {
-        let mut server = StandaloneServer::new(power_cuts.then(|| rng.random()))?;
+        let power_cut_seed = power_cuts.then(|| rng.random());
+        let mut server = StandaloneServer::new(ServerOptions { power_cut_seed, ..ServerOptions::default() })?;
         let result = async {
             if number == 0 {
                 first_start_duration = server.start().await?;
@@ -69,7 +69,7 @@ pub async fn run(options: &StandaloneOptions) -> anyhow::Result<()> {
 }
 
 async fn run_rounds(server: &mut StandaloneServer, round_count: u32, rng: &mut StdRng) -> anyhow::Result<()> {
-    let account = LoadAccount { target: server.target()?, bucket: StandaloneServer::BUCKET.into() };
+    let account = server.account()?;
     let traffic = TrafficClients::start(&account, STANDALONE_CLIENT_COUNT, rng.random(), TrafficProfile::MostlySmall);
     let mut restart_duration = Duration::ZERO;
 

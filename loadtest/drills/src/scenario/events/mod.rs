@@ -22,13 +22,13 @@ fn cluster_options() -> ClusterOptions {
     ClusterOptions { high_request_capacity: true, ..ClusterOptions::default() }
 }
 
-fn new_session(target: &Arc<S3Target>) -> Session {
+pub(super) fn new_session(target: &Arc<S3Target>) -> Session {
     Session::new(target.clone(), PayloadSigning::Signed)
 }
 
 /// Creates an SQS queue for each key prefix, and configures the fixture's bucket to notify it. Returns the URLs of the
 /// queues.
-async fn create_notification_queues<const N: usize>(
+pub(super) async fn create_notification_queues<const N: usize>(
     fixture: &Fixture,
     prefixes: [&str; N],
 ) -> anyhow::Result<[String; N]> {
@@ -71,7 +71,7 @@ fn is_transient<T>(outcome: &Outcome<T>) -> bool {
 }
 
 /// Retries a request after transient failures, for at most [`OBJECT_OPERATION_TIMEOUT`].
-async fn retry<T>(description: &str, mut request: impl AsyncFnMut() -> Outcome<T>) -> anyhow::Result<T> {
+pub(super) async fn retry<T>(description: &str, mut request: impl AsyncFnMut() -> Outcome<T>) -> anyhow::Result<T> {
     let attempt = async || {
         let outcome = request().await;
         if is_transient(&outcome) { Err(outcome) } else { Ok(outcome) }
@@ -82,7 +82,7 @@ async fn retry<T>(description: &str, mut request: impl AsyncFnMut() -> Outcome<T
 
 /// Returns the key and ETag of each upload that the messages report. Skips `s3:TestEvent` messages, and fails on any
 /// other kind of message.
-fn parse_upload_events(messages: &[QueueMessage]) -> anyhow::Result<Vec<KeyAndEtag>> {
+pub(super) fn parse_upload_events(messages: &[QueueMessage]) -> anyhow::Result<Vec<KeyAndEtag>> {
     let mut objects = Vec::new();
     for message in messages {
         let error_message = || format!("a message is not the event of an upload: {}", message.body);
