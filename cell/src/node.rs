@@ -166,7 +166,7 @@ impl Node {
             &[config_file.s3, config_file.admin, config_file.peer],
             &env,
         )?;
-        let sizes = config.blueprint.sizes.clone();
+        let sizes = node_sizes(&config, &env);
         let (replica, chunks, startup_reserve_job) = open_stores(&config, disks, &transport, &env).await?;
         chunks.configure(&config.blueprint);
         if config.blueprint.is_standalone() {
@@ -188,6 +188,7 @@ impl Node {
                 .with_capacity(config.blueprint.capacity.clone())
                 .with_raw_space_budget(config.blueprint.raw_space_budget())
                 .with_standalone(config.blueprint.is_standalone())
+                .with_spool(bulkhead_cell_ops::spool::Spool::open(&config.file.data, env.clone()))
                 .with_admission(admission.clone())
                 .with_fault_injector(fault_injector.clone());
 
@@ -203,9 +204,10 @@ impl Node {
 
         let index_job_runner =
             job_runner.after(futures::future::join(replica.wait_for_floor_format(), job_condition).map(drop));
-        let node_context = with_journals(node_context, &config, &index_job_runner)?;
+        let node_context = with_journals(node_context, &config, &job_state, &index_job_runner)?;
         let purge_requests = PurgeRequests::default();
         let maintenance_jobs = maintenance_jobs(&config, &node_context, &job_state, &purge_requests);
+        start_space_report(&config, &maintenance_jobs.cx, &index_job_runner);
         start_jobs(&node_context, &config, maintenance_jobs, &index_job_runner);
 
         let peer_tokens: Arc<[Token]> = Arc::new([config.peer_token.clone()]);
@@ -365,7 +367,22 @@ pub fn s3_listener_options() -> ListenerOptions {
     }
 }
 
+/// Returns the sizes of the blueprint. A standalone server, which is not certified, sizes its memory for its machine.
+fn node_sizes(config: &Config, env: &Env) -> NodeSizes {
+    let mut sizes = config.blueprint.sizes.clone();
+    if config.blueprint.is_standalone() {
+        sizes.body_budget_bytes = env.budgets.body_bytes;
+        sizes.index_cache_bytes = env.budgets.cache_bytes;
+    }
+    sizes
+}
+
 fn replica_config(config: &Config, sizes: &NodeSizes, transport: &TransportSecurity) -> ReplicaConfig {
+    let mut resources = bulkhead_raft_store::ResourceLimits::from_blueprint(&config.blueprint);
+    if config.blueprint.is_standalone() {
+        resources.memtable_bytes = resources.memtable_bytes.min(sizes.index_cache_bytes);
+    }
+
     ReplicaConfig {
         dir: config.file.data.join("index"),
         node_id: config.file.node,
@@ -373,7 +390,7 @@ fn replica_config(config: &Config, sizes: &NodeSizes, transport: &TransportSecur
         peer_address: config.file.peer,
         peer_token: Some(config.peer_token.clone()),
         cache_bytes: sizes.index_cache_bytes,
-        resources: bulkhead_raft_store::ResourceLimits::from_blueprint(&config.blueprint),
+        resources,
         checkpoint_log_bytes: sizes.checkpoint_log_bytes,
         transport_security: transport.clone(),
     }
@@ -393,7 +410,7 @@ async fn open_stores(
     transport: &TransportSecurity,
     env: &Env,
 ) -> Result<(Replica, ChunkStore, Option<StartupReserve>), StartError> {
-    let sizes = &config.blueprint.sizes;
+    let sizes = &node_sizes(config, env);
     let mut store_config = chunk_store_config(config.file.node, sizes);
     let index_config = replica_config(config, sizes, transport);
     let state_machine = Arc::new(
@@ -452,11 +469,12 @@ async fn start_clock(index: &IndexHandle, is_standalone: bool, env: &Env) {
 fn with_journals(
     node_context: NodeContext,
     config: &Config,
+    job_state: &Arc<SharedJobState>,
     job_runner: &JobRunner,
 ) -> Result<NodeContext, StartError> {
     let journals = Arc::new(Journals::new(&config.file.data, &config.cell_key.original_bytes()));
     journals.access_logs.refresh_logged_buckets(&node_context.index.local_view())?;
-    bulkhead_cell_jobs::start_journal_jobs(&node_context, &journals, &config.file.region, job_runner);
+    bulkhead_cell_jobs::start_journal_jobs(&node_context, &journals, job_state, &config.file.region, job_runner);
     Ok(NodeContext { journals: Some(journals), ..node_context })
 }
 
@@ -484,6 +502,14 @@ fn start_jobs(node_context: &NodeContext, config: &Config, maintenance_jobs: Mai
 }
 
 /// The jobs that maintain the node's data.
+fn start_space_report(config: &Config, cx: &JobContext, runner: &JobRunner) {
+    // A simulated node has no files to measure.
+    if cx.env.tasks.simulated_disk_delay().is_none() {
+        let data_dir = config.file.data.clone();
+        runner.start(bulkhead_cell_jobs::space_report::SpaceMeasurement::new(cx.clone(), data_dir, &config.blueprint));
+    }
+}
+
 fn maintenance_jobs(
     config: &Config,
     node_context: &NodeContext,

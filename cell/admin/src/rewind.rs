@@ -49,6 +49,7 @@ pub(super) async fn get_undo_log(admin: AdminState, account: AccountId) -> Resul
         is_default: keys::accounts::undo_days(account).get(reader)?.is_none(),
         earliest: undo::retention_window(reader, account)?.map(|window| window.earliest_time(now)),
         shortened_at: log.shortened_at,
+        is_shortened: undo::reach::of_account(reader, account, now)?.is_some_and(|reach| reach.is_shortened),
         bytes: log.size.bytes,
         records: log.size.records,
         rewind: keys::undo::latest_rewind(account).get(reader)?.map(to_rewind_status),

@@ -33,6 +33,7 @@ pub(super) fn report(
     let JobStatsSnapshot { census, scrub, repair, freed, trash_removal: trash_removal_stats, last_queue_scan: _ } =
         admin.job_state.snapshot();
     let repair_queue = admin.chunk_store.repair_queue();
+    let space_report = admin.job_state.space_report(admin.env.clock.now());
     NodeStorage {
         node: admin.properties.node,
         az: admin.properties.az.clone(),
@@ -40,6 +41,8 @@ pub(super) fn report(
         machine_time: Some(admin.env.clock.machine_time()),
         clock: admin.env.clock.report(),
         stored_time: uncorrectable_index_time(admin),
+        space: space_report.map(|report| report.breakdown),
+        shortened_undo_logs: space_report.and_then(|report| report.shortened_undo_logs),
         chunks: disk_stats.chunk_count as u64,
         extents: list_extents(&disk_stats.extents),
         trash: trash_report(&disk_stats, &trash_removal_stats),

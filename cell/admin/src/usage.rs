@@ -5,7 +5,7 @@ use axum::extract::Query;
 use bulkhead_cell_index::{
     inventory,
     metering::{self, HOUR_MS, Hour},
-    queue,
+    queue, undo,
 };
 use bulkhead_cell_limits::usage::{PERIODS_MAX, USAGE_ACCOUNTS_PER_RESPONSE};
 use bulkhead_model::{
@@ -21,6 +21,7 @@ pub(super) async fn for_account(
 ) -> Result<AccountUsageReport, AdminError> {
     let period_bounds = parse_period_bounds(request)?;
     let capacity = admin.capacity.clone();
+    let now = admin.env.clock.wall_time();
     let report_future = admin.run_linearizable_read(move |view| {
         let Some(record) = view.account(account)? else { return Ok(None) };
         let buckets = metering::usage(view.reader(), account, &period_bounds)?;
@@ -32,6 +33,7 @@ pub(super) async fn for_account(
             buckets,
             queues,
             current_size,
+            undo_log: undo::reach::of_account(view.reader(), account, now)?,
         }))
     });
 
@@ -51,13 +53,15 @@ pub(super) async fn for_all_accounts(
 ) -> Result<Vec<AccountUsageReport>, AdminError> {
     let period_bounds = parse_period_bounds(request)?;
     let capacity = admin.capacity.clone();
+    let now = admin.env.clock.wall_time();
     let reports_future = admin.run_linearizable_read(move |view| {
         let accounts = inventory::account_names(view.reader(), after, USAGE_ACCOUNTS_PER_RESPONSE)?;
         let build_report = |(account_id, display_name)| {
             let buckets = metering::usage(view.reader(), account_id, &period_bounds)?;
             let queues = queue::usage::for_account(view.reader(), &capacity, account_id)?;
             let current_size = metering::account_sizes(view.reader(), account_id)?;
-            Ok(AccountUsageReport { account_id, display_name, buckets, queues, current_size })
+            let undo_log = undo::reach::of_account(view.reader(), account_id, now)?;
+            Ok(AccountUsageReport { account_id, display_name, buckets, queues, current_size, undo_log })
         };
         accounts.into_iter().map(build_report).collect()
     });

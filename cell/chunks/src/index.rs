@@ -160,6 +160,8 @@ struct Tables {
     extents: BTreeMap<ExtentId, ExtentEntry>,
     /// The live bytes of the extents that [`ChunkIndex::close_extents`] has removed from `extents`.
     closed_extents_live_bytes: u64,
+    /// The total length of `chunks`.
+    payload_bytes: u64,
     /// The last chunk that [`ChunkIndex::next_damaged_chunks`] returned. The next call continues after it.
     damaged_cursor: Option<PackedChunkId>,
 }
@@ -172,6 +174,7 @@ impl Tables {
     }
 
     fn subtract_live_bytes(&mut self, location: RecordLocation) {
+        self.payload_bytes = self.payload_bytes.saturating_sub(location.len.into());
         self.update_usage(location.extent_id, |usage| {
             usage.live_bytes = usage.live_bytes.saturating_sub(record_bytes(location.len))
         });
@@ -192,6 +195,7 @@ impl Tables {
         if let Some(old_location) = self.chunks.insert(key, location) {
             self.subtract_live_bytes(old_location);
         }
+        self.payload_bytes += u64::from(location.len);
         self.update_usage(location.extent_id, |usage| usage.live_bytes += record_bytes(location.len));
     }
 }
@@ -404,6 +408,11 @@ impl ChunkIndex {
     pub fn live_bytes(&self) -> u64 {
         let tables = self.tables.read();
         tables.closed_extents_live_bytes + tables.extents.values().map(|entry| entry.usage.live_bytes).sum::<u64>()
+    }
+
+    /// Returns the total length of the chunks, without the headers and padding of their records.
+    pub fn payload_bytes(&self) -> u64 {
+        self.tables.read().payload_bytes
     }
 
     /// The chunks in an extent, in the order of their records. Visits the whole index, in batches.

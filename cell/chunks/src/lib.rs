@@ -28,6 +28,7 @@ pub mod index;
 pub mod io_pacer;
 pub mod latency;
 pub mod local;
+mod occupancy;
 pub mod payload;
 pub mod peer;
 mod peer_circuit_breakers;
@@ -44,6 +45,7 @@ mod spares;
 mod standalone;
 pub mod stats;
 pub mod trash;
+pub mod upload_pacer;
 mod writer;
 mod wrong_copies;
 
@@ -57,7 +59,8 @@ pub use error::{DiskChangeError, GetError, OpenError, PutError, ReplicaReadError
 pub use health::DiskOutage;
 pub use id::{ChunkId, ShardIdParts};
 pub use index::FreedStats;
-pub use local::{ChunkDirectories, DiskFactory, LocalStore, LocalStoreConfig};
+pub use local::{ChunkDirectories, DiskFactory, DiskSpace, LocalStore, LocalStoreConfig};
+pub use occupancy::DiskOccupancy;
 pub use placement::Topology;
 pub use stats::{CopyHealth, DiskStats, ExtentStats};
 pub use trash::{ReferenceChecker, TrashReport};

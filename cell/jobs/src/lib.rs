@@ -25,6 +25,8 @@ pub mod root_keys;
 pub mod scrub;
 #[cfg(test)]
 mod slow_disk_cell;
+pub mod space;
+pub mod space_report;
 pub mod startup_reserve;
 pub mod stats;
 pub mod throttling;
@@ -109,6 +111,8 @@ impl MaintenanceJobs {
         if cx.chunks.is_standalone() {
             runner.start(upload_epochs::FullDiskEpochRotation(cx.clone()));
         }
+        runner.start(space::SpaceController::new(cx.clone(), &capacity, raw_space_budget));
+        runner.start(space::IndexCompaction(cx.clone()));
         runner.start(garbage::GarbageCollector::new(cx.clone()));
         runner.start(census::Census::new(cx.clone(), census_interval));
 
@@ -118,7 +122,7 @@ impl MaintenanceJobs {
         runner.start(compact::Compaction::new(cx.clone()));
         runner.start(purge::PurgeJob::new(cx.clone(), purge_requests));
         runner.start(queues::QueueMaintenance::new(cx.clone(), capacity.clone()));
-        runner.start(undo::UndoLogMaintenance::new(cx.clone(), capacity, raw_space_budget));
+        runner.start(undo::UndoLogMaintenance::new(cx.clone(), capacity));
         runner.start(lifecycle::LifecycleJob::new(cx, day_length, node));
     }
 }
@@ -158,10 +162,17 @@ pub fn start_deferred_work_and_encryption_jobs(
 }
 
 /// Starts the jobs that maintain the node's request journals and deliver access logs.
-pub fn start_journal_jobs(node_cx: &NodeContext, journals: &Arc<Journals>, region: &str, runner: &JobRunner) {
+pub fn start_journal_jobs(
+    node_cx: &NodeContext,
+    journals: &Arc<Journals>,
+    stats: &Arc<SharedJobState>,
+    region: &str,
+    runner: &JobRunner,
+) {
     let NodeContext { index, chunks, settings, env, .. } = node_cx.clone();
     runner.start(journals::JournalMaintenance {
         journals: Arc::clone(journals),
+        stats: Arc::clone(stats),
         index,
         chunks,
         settings,

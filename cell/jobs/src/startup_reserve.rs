@@ -7,6 +7,7 @@
 //! flush the current write-ahead log (WAL) of its index, and an idle node flushes the WAL to keep it short.
 
 use crate::Job;
+use bulkhead_cell_chunks::disk::try_fallocate;
 use bulkhead_cell_limits::{
     IDLE_WAL_GROWTH_BYTES, IDLE_WAL_SAMPLES, STARTUP_RESERVE_BYTES, STARTUP_RESERVE_BYTES_MIN,
     STARTUP_RESERVE_POLL_INTERVAL, STARTUP_RESERVE_RESIZE_INTERVAL, STARTUP_RESERVE_SCALING_FREE_BYTES,
@@ -14,13 +15,15 @@ use bulkhead_cell_limits::{
 };
 use bulkhead_raft_store::Replica;
 use bulkhead_service::env::Tasks;
-use rustix::fs::{FallocateFlags, fallocate, statvfs};
+use rustix::fs::statvfs;
 use std::{
     fs::{self, File, OpenOptions},
-    io,
+    io::{self, Read as _, Seek as _},
     path::{Path, PathBuf},
     time::Duration,
 };
+
+pub(crate) const STARTUP_RESERVE_FILE: &str = "start-room";
 
 /// The file that reserves the space, on the disk with the node's data.
 #[derive(Clone)]
@@ -89,7 +92,7 @@ impl StartupReserve {
     }
 
     fn file_path(&self) -> PathBuf {
-        self.dir.join("start-room")
+        self.dir.join(STARTUP_RESERVE_FILE)
     }
 
     fn file_bytes(&self) -> u64 {
@@ -111,7 +114,7 @@ impl StartupReserve {
         let target = target_bytes(self.full_size_bytes, current_bytes, available_bytes, wal_bytes);
         let open = || OpenOptions::new().create(true).truncate(false).write(true).open(self.file_path());
         if target > current_bytes {
-            fallocate(open()?, FallocateFlags::empty(), 0, target)?;
+            grow(open()?, target)?;
         } else if target < current_bytes {
             open()?.set_len(target)?;
         }
@@ -132,6 +135,17 @@ impl StartupReserve {
             Err(error) => Err(error),
         }
     }
+}
+
+/// Extends a file to `len` bytes that take up space. Without `fallocate`, that requires writing them.
+fn grow(mut file: File, len: u64) -> io::Result<()> {
+    if try_fallocate(&file, 0..len)? {
+        return Ok(());
+    }
+
+    let old_len = file.seek(io::SeekFrom::End(0))?;
+    io::copy(&mut io::repeat(0).take(len.saturating_sub(old_len)), &mut file)?;
+    file.sync_data()
 }
 
 /// Returns the size that the file should have. `available_bytes` is the free space plus the current size of the file,

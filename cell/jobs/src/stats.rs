@@ -1,12 +1,12 @@
 //! Progress and results of this node's jobs, for the admin API. A restart resets them.
 
-use crate::redundancy::RedundancyState;
 pub use crate::redundancy::RepairEstimate;
+use crate::{redundancy::RedundancyState, space::SharedSpaceState, space_report::SpaceReport};
 use bulkhead_cell_chunks::{FreedStats, Topology, TrashReport};
 use bulkhead_model::{NodeId, Timestamp, api::cell::QueueScanResult, erasure::ErasureScheme};
 use parking_lot::Mutex;
 use std::sync::{Arc, OnceLock};
-use tokio::sync::Notify;
+use tokio::{sync::Notify, time::Instant};
 
 /// Progress of all jobs.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -82,11 +82,13 @@ pub struct TrashRemovalStats {
 pub struct SharedJobState {
     /// The cell's erasure coding scheme. Never set in a replicated cell.
     pub coding_scheme: OnceLock<ErasureScheme>,
+    pub space: SharedSpaceState,
     current: Mutex<JobStatsSnapshot>,
     /// The cell's topology when the last complete census started.
     census_topology: Mutex<Option<Arc<Topology>>>,
     pub(crate) scrub_requested_for_node: Mutex<Option<NodeId>>,
     pub(crate) redundancy: Mutex<RedundancyState>,
+    pub(crate) space_report: Mutex<Option<SpaceReport>>,
     /// Notified when the census has queued missing copies.
     pub(crate) missing_copies_queued: Arc<Notify>,
 }
@@ -94,6 +96,11 @@ pub struct SharedJobState {
 impl SharedJobState {
     pub fn snapshot(&self) -> JobStatsSnapshot {
         self.current.lock().clone()
+    }
+
+    /// Returns where the disk space is, or `None` if it has not been measured recently.
+    pub fn space_report(&self, now: Instant) -> Option<SpaceReport> {
+        self.space_report.lock().filter(|report| report.is_current(now))
     }
 
     pub fn record_freed(&self, freed: FreedStats) {

@@ -13,6 +13,9 @@ pub const TENANT_LOAD_PERCENT_MAX: u64 = 25;
 /// [`PURGE_POLL_INTERVAL`].
 pub const PURGE_REQUEST_TTL: Duration = Duration::from_secs(60);
 pub const PURGE_POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// The interval at which a node measures where its disk space is, and the age at which a result counts as unknown.
+pub const SPACE_REPORT_INTERVAL: Duration = Duration::from_secs(3);
+pub const SPACE_REPORT_AGE_MAX: Duration = Duration::from_secs(60);
 /// Interval between polls of the outbox, the queue of messages that the cell must deliver to the control plane.
 pub const OUTBOX_INTERVAL: Duration = Duration::from_millis(250);
 /// Outbox messages that are sent in one step.
@@ -76,12 +79,6 @@ pub const REPAIR_MEMORY_BYTES_MAX: usize = 512 << 20;
 pub const REPAIR_COPIES_TO_SKIP_PAUSE: usize = 256;
 /// The reported rate of repair is the average over this time.
 pub const REPAIR_RATE_WINDOW: Duration = Duration::from_secs(60);
-/// Below this percentage of free space, a disk compacts extents that are up to [`LOW_SPACE_COMPACTION_LIVE_PERCENT`]
-/// live.
-pub const LOW_SPACE_FREE_PERCENT: u64 = 12;
-pub const LOW_SPACE_COMPACTION_LIVE_PERCENT: u128 = 95;
-/// Below this percentage of free space, compaction does not yield to tenants.
-pub const URGENT_COMPACTION_FREE_PERCENT: u64 = 7;
 /// Interval between checks whether tenants use the disk.
 pub const BUSY_SAMPLE_INTERVAL: Duration = Duration::from_secs(2);
 /// Rate of tenants' operations above which the disk counts as busy.

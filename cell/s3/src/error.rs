@@ -66,7 +66,7 @@ codes! {
     ExpiredTokenException 400 "The web identity token that was passed is expired.";
     IDPCommunicationError 400 "The identity provider cannot be reached.";
     IncompleteBody 400 "You did not provide the number of bytes specified by the Content-Length HTTP header.";
-    InsufficientStorage 507 "The cell has no storage left.";
+    InsufficientStorage 507 "There is no storage left.";
     InternalError 500 "We encountered an internal error. Please try again.";
     InvalidAccessKeyId 403 "The AWS Access Key Id you provided does not exist in our records.";
     InvalidAction 400 "The action is not implemented.";
@@ -174,7 +174,7 @@ impl Error {
         Self {
             code,
             messaging_error_name: None,
-            message: message.into(),
+            message: text::shorten(message.into(), bulkhead_cell_limits::ERROR_MESSAGE_BYTES_MAX),
             headers: Vec::new(),
             rejection_reason: None,
             denial_explanation: None,
@@ -350,11 +350,28 @@ pub fn no_quorum_error() -> Error {
 fn disk_full_error() -> Error {
     Error::new(
         Code::SlowDown,
-        "The disks of the cell that holds this bucket are full. Writes will fail until space is freed. You can still \
-         read, list and delete objects.",
+        "The disks that hold this account are full of stored data. Writes will fail until space is freed or added. You \
+         can still read, list and delete objects.",
     )
     .with_rejection_reason(Reason::DiskFull)
     .with_retry_after(30)
+}
+
+impl Error {
+    /// Rewrites a refusal for lack of space if the live data fits, so that a retry will succeed. `is_reclaiming` is
+    /// called only for such a refusal.
+    #[must_use]
+    pub(crate) fn with_cause_of_full_disks(self, is_reclaiming: impl FnOnce() -> bool) -> Self {
+        let reason = match self.rejection_reason {
+            Some(reason @ Reason::DiskFull) if is_reclaiming() => reason,
+            Some(reason @ Reason::CodingBehind) => reason,
+            _ => return self,
+        };
+
+        let message = "The disks are full for the moment, because space is reclaimed more slowly than data is written. \
+            Please try again. You can still read, list and delete objects.";
+        Self::new(Code::SlowDown, message).with_rejection_reason(reason).with_retry_after(1)
+    }
 }
 
 fn acls_disabled_error() -> Error {
@@ -454,7 +471,7 @@ fn from_rejection(rejection: &Rejection) -> Error {
             return Error::new(Code::BadDigest, "The checksum you specified does not match that of the whole object.");
         }
         // Return 507, which clients do not retry, because a retry could not succeed.
-        Rejection::CellFull { dimension, used, max } => return cell_full_error(*dimension, *used, *max),
+        Rejection::CellFull { dimension, .. } => return cell_full_error(*dimension),
         // Return `QuotaExceeded`, as other S3-compatible stores do.
         Rejection::AccountQuotaExceeded { dimension, used, max } => {
             return quota_exceeded_error("account", *dimension, *used, *max);
@@ -496,10 +513,7 @@ fn from_queue_rejection(rejection: QueueRejection) -> Error {
         QueueRejection::NoSuchRedrive => ("ResourceNotFoundException", "The message move task is not running."),
         QueueRejection::AccountHasMessages => ("UnsupportedOperation", "The account still has queued messages."),
         QueueRejection::CellFull => {
-            return Error::new(
-                Code::InsufficientStorage,
-                "The cell has no room for more messages. Contact your operator.",
-            );
+            return Error::new(Code::InsufficientStorage, "There is no room for more messages. Contact your operator.");
         }
         QueueRejection::AccountQuotaExceeded { used, max } => {
             let usage = format_usage(CapacityDimension::Bytes, used, max);
@@ -587,9 +601,17 @@ fn from_body_error(error: &BodyError) -> Error {
     }
 }
 
-fn cell_full_error(dimension: CapacityDimension, used: u64, max: u64) -> Error {
-    let usage = format_usage(dimension, used, max);
-    let message = format!("The request would exceed the cell's capacity ({usage}). Contact your operator.");
+/// Gives no figures, because they would show how much other accounts store.
+fn cell_full_error(dimension: CapacityDimension) -> Error {
+    let cause = match dimension {
+        CapacityDimension::Bytes => "is full of stored data",
+        CapacityDimension::Objects => "has reached its maximum number of objects",
+        CapacityDimension::Accounts => "has reached its maximum number of accounts",
+    };
+    let message = format!(
+        "The storage that holds this account {cause}. This is not the account's quota. Delete objects or contact your \
+         operator."
+    );
     Error::new(Code::InsufficientStorage, message)
 }
 
@@ -616,6 +638,14 @@ mod tests {
     fn usage_is_shown_with_units() {
         assert_eq!(format_usage(CapacityDimension::Bytes, 1_536, 1 << 30), "1.5 KiB of 1.0 GiB used");
         assert_eq!(format_usage(CapacityDimension::Objects, 5, 5), "5 of 5 objects used");
+    }
+
+    #[test]
+    fn refusal_of_a_full_cell_reveals_no_usage_of_other_accounts() {
+        for dimension in [CapacityDimension::Bytes, CapacityDimension::Objects] {
+            let message = from_rejection(&Rejection::CellFull { dimension, used: 7, max: 8 }).message;
+            assert!(!message.contains(char::is_numeric) && !message.contains("cell"), "{message}");
+        }
     }
 
     #[test]
@@ -650,6 +680,21 @@ mod tests {
         let error = Error::from(OpError::BadDigest(DigestKind::Checksum(ChecksumAlgorithm::Crc32)));
         assert_eq!((error.code.name(), error.code.status().as_u16()), ("BadDigest", 400));
         assert!(error.message.starts_with("The CRC32 you specified"));
+    }
+
+    #[test]
+    fn refusal_for_space_says_whether_a_retry_will_succeed() {
+        for (error, is_reclaiming, expected_text) in [
+            (OpError::DiskFull, false, "full of stored data"),
+            (OpError::DiskFull, true, "try again"),
+            (OpError::Overloaded(Reason::CodingBehind), false, "try again"),
+            (OpError::Overloaded(Reason::QueueFull), true, "request rate"),
+        ] {
+            let error = Error::from(error);
+            let explained = error.clone().with_cause_of_full_disks(|| is_reclaiming);
+            assert_eq!((explained.code, explained.rejection_reason), (error.code, error.rejection_reason));
+            assert!(explained.message.contains(expected_text) && !explained.message.contains("cell"), "{explained:?}");
+        }
     }
 
     #[test]

@@ -89,10 +89,15 @@ impl NodeHeaders {
     }
 }
 
+fn with_cause_of_full_disks(cx: &RequestContext, error: Error) -> Error {
+    error.with_cause_of_full_disks(|| cx.api.node.chunks.upload_pacer().pace().waits_for_space)
+}
+
 /// Builds the HTTP response. The request is logged and counted later, when the response body is dropped.
 pub fn build_response(mut cx: Box<RequestContext>, outcome: Result<Reply, Error>) -> Response<ResponseBody> {
     let request_id = cx.request_id.to_string();
     let is_head = cx.head.method == Method::HEAD;
+    let outcome = outcome.map_err(|error| with_cause_of_full_disks(&cx, error));
     let rejection_reason = outcome.as_ref().err().and_then(|error| error.rejection_reason);
     if let Some(reason) = rejection_reason {
         metrics::counter!("bulkhead_s3_refusals_total", "reason" => reason.name()).increment(1);
@@ -223,6 +228,7 @@ impl ResponseBody {
             outcome.as_ref().is_err_and(|error| is_cell_failure(error.code) && !error.is_not_executed());
 
         let reply = outcome.unwrap_or_else(|error| {
+            let error = with_cause_of_full_disks(cx, error);
             let code = error.code;
             cx.response_state = ResponseState {
                 status: code.status(),

@@ -85,6 +85,7 @@ mod token;
 mod unsent_writes;
 mod upgrade;
 mod usage;
+mod usage_space;
 mod user;
 pub mod wording;
 mod worker;
@@ -362,7 +363,7 @@ pub fn main(run_server: server::RunServer) -> ExitCode {
         Ok(arguments) => arguments,
         Err(error) => {
             let Some(json) = usage_error_json(&args, &error) else { error.exit() };
-            eprintln!("{json}");
+            std::eprintln!("{}", wording::encoded_message(&json));
             return ExitCode::from(USAGE_EXIT_STATUS);
         }
     };

@@ -295,11 +295,10 @@ fn format_undo_log(undo_log_status: &UndoLogStatus, account: &AccountRef) -> Str
         ),
     ];
 
-    lines.extend(
-        undo_log_status.shortened_at.map(|shortened_at| {
-            ("last shortened", format!("{}, because the cell was full", format_time(shortened_at)))
-        }),
-    );
+    lines.extend(undo_log_status.shortened_at.map(|shortened_at| {
+        let effect = if undo_log_status.is_shortened { "; it covers less than its retention period" } else { "" };
+        ("last shortened", format!("{}, for lack of space{effect}", format_time(shortened_at)))
+    }));
 
     lines.extend(undo_log_status.buckets.iter().map(|status| ("bucket", format_bucket_history(status))));
     lines.extend(undo_log_status.rewind.iter().flat_map(|rewind| rewind_summary_rows(rewind, account)));

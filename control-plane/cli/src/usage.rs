@@ -10,6 +10,7 @@ use crate::{
     account_names::account_label,
     endpoints::{cells, monitoring},
     limits::CONCURRENT_USAGE_FETCHES_MAX,
+    usage_space::{NodeSpace, fetch_space, space_table, undo_logs_table},
 };
 use bulkhead_model::{
     CellId,
@@ -18,6 +19,7 @@ use bulkhead_model::{
 };
 use clap::{Args, ValueEnum};
 use futures::{StreamExt as _, TryStreamExt as _, stream};
+use serde::Serialize;
 use std::cmp::Reverse;
 
 #[derive(Debug, Args)]
@@ -100,6 +102,14 @@ struct Row<'a> {
     usage: PeriodUsage,
 }
 
+#[derive(Serialize)]
+struct UsageWithSpace<'a> {
+    #[serde(flatten)]
+    report: &'a UsageReport,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    disks: Vec<NodeSpace>,
+}
+
 impl Usage {
     pub async fn run(self, api: &Connection, json: bool) -> Result<Output, CliError> {
         let granularity = match self.by {
@@ -110,19 +120,25 @@ impl Usage {
         };
 
         let query = [("by", Some(granularity.name().to_owned())), ("from", self.from.clone()), ("to", self.to.clone())];
-        let report = match &self.account {
-            Some(account) => api.call(monitoring::ACCOUNT_USAGE.with_ids(account).with_queries(&query)).await?,
-            None => fetch_usage_of_all_accounts(api, self.cell.as_ref(), &query).await?,
+        let (report, disks) = match &self.account {
+            Some(account) => {
+                (api.call(monitoring::ACCOUNT_USAGE.with_ids(account).with_queries(&query)).await?, Vec::new())
+            }
+            None => {
+                let cells = selected_cells(api, self.cell.as_ref()).await?;
+                let report = fetch_usage_of_all_accounts(api, &cells, &query).await?;
+                (report, if self.csv { Vec::new() } else { fetch_space(api, &cells).await })
+            }
         };
 
         // Building either output is slow if there are many accounts, so only the requested one (text or JSON) is built.
         if json {
-            return Ok(Output::new(String::new(), &report));
+            return Ok(Output::new(String::new(), &UsageWithSpace { report: &report, disks }));
         }
 
         let mut rows = self.rows(&report);
         rows.retain(|row| !row.usage.is_empty());
-        let text = if self.csv { format_csv(&rows) } else { format_table(&rows, &report, self.buckets) };
+        let text = if self.csv { format_csv(&rows) } else { format_table(&rows, &report, &disks, self.buckets) };
         Ok(Output::already_printed().append_text(&text))
     }
 
@@ -146,23 +162,20 @@ impl Usage {
     }
 }
 
-/// Fetches the usage of all accounts in one cell, or in all cells.
+/// Returns the given cell, or else all cells that serve accounts.
+async fn selected_cells(api: &Connection, cell: Option<&CellId>) -> Result<Vec<CellId>, CliError> {
+    if let Some(cell) = cell {
+        return Ok(vec![cell.clone()]);
+    }
+    let all_cells = api.call(cells::LIST).await?.into_iter();
+    Ok(all_cells.filter(|cell| bulkhead_api::is_routed(&cell.state)).map(|cell| cell.cell).collect())
+}
+
 async fn fetch_usage_of_all_accounts(
     api: &Connection,
-    cell: Option<&CellId>,
+    cells: &[CellId],
     query: &[(&str, Option<String>)],
 ) -> Result<UsageReport, CliError> {
-    let cells = match cell {
-        Some(cell) => vec![cell.clone()],
-        None => api
-            .call(cells::LIST)
-            .await?
-            .into_iter()
-            .filter(|cell| bulkhead_api::is_routed(&cell.state))
-            .map(|cell| cell.cell)
-            .collect(),
-    };
-
     let reports: Vec<_> = cells.iter().map(|cell| fetch_cell_pages(api, cell, query)).collect();
     let reports: Vec<_> = stream::iter(reports).buffered(CONCURRENT_USAGE_FETCHES_MAX).try_collect().await?;
     let final_until = reports.iter().flatten().map(|page| page.final_until).min().unwrap_or_default();
@@ -186,7 +199,7 @@ async fn fetch_cell_pages(
     }
 }
 
-fn format_table(rows: &[Row<'_>], report: &UsageReport, by_bucket: bool) -> String {
+fn format_table(rows: &[Row<'_>], report: &UsageReport, disks: &[NodeSpace], by_bucket: bool) -> String {
     let format_row = |Row { account, bucket, usage }: &Row<'_>| {
         let traffic = &usage.traffic;
         [
@@ -222,7 +235,9 @@ fn format_table(rows: &[Row<'_>], report: &UsageReport, by_bucket: bool) -> Stri
     let text = render_table(headings, rows.iter().map(format_row), "No usage in this period.")
         + &sizes_table
         + &bucket_quotas_table(report, by_bucket)
-        + &queues_table(report);
+        + &queues_table(report)
+        + &undo_logs_table(report)
+        + &space_table(disks);
     // If no cell has any accounts, the report has no time up to which its figures are final, so omit the note about
     // that time.
     if report.accounts.is_empty() {

@@ -107,6 +107,8 @@ pub(crate) mod tests {
             machine_time: None,
             clock: None,
             stored_time: None,
+            space: None,
+            shortened_undo_logs: None,
             disk_totals: disk,
             disks: Vec::new(),
             shard_disks: None,

@@ -14,8 +14,8 @@ pub const GROWTH_SAMPLES_MAX: usize = 7 * 24;
 pub const GROWTH_HISTORY_MIN: Duration = Duration::from_hours(6);
 /// A cell that will be full within this time is reported.
 pub const FULL_SOON_WITHIN: Duration = Duration::from_hours(30 * 24);
-/// The disk of a standalone cell is reported if less than this share of the space that the cell can use is free.
-pub const STANDALONE_FREE_PERCENT_MIN: u64 = 10;
+/// A node's disks are reported if live data leaves less than this share of the space that it can use.
+pub const DISK_ROOM_PERCENT_MIN: u64 = 10;
 /// How long the result of fitting a successor to the hosts is reused while no host changes.
 pub const SUCCESSOR_ADVICE_AGE_MAX: Duration = Duration::from_secs(60);
 /// A host's restart, the delivery of a configuration, or a pause in a cell's replacement is a problem only if it lasts

@@ -53,6 +53,7 @@ journey("the fleet leads to a cell with its nodes, disks, noisiest accounts and 
   await see(rowsOf(page, "Noisiest accounts"), `noisy ${MARKUP}`);
   await see(rowsOf(page, "Nodes", "c1-2"), "az-b");
   await see(rowsOf(page, "Disks", "c1-2"), /[KMGT]iB/);
+  await see(rowsOf(page, "Space", "c1-2"), /[KMGT]iB/);
   await see(rowsOf(page, "Each disk", "added/c1-2"), "Healthy");
   await checkPage(page, "operator-cell");
   await follow(page, "Jobs");

@@ -12,6 +12,8 @@ from support.drills import drill, power_cut_drill
 from support.files import MIB
 from support.fleet import code, read, wait
 from support.namespaces import require_namespaces
+from support.signals import problems
+from support.storage import wait_for_space
 
 pytestmark = pytest.mark.unstarted
 
@@ -99,6 +101,27 @@ def test_full_standalone_server_keeps_its_objects_and_uses_an_enlarged_disk(serv
     wait("the capacity of the enlarged disk", lambda: DISK_BYTES < capacity() <= 4 * DISK_BYTES)
     bodies |= wait("writes to the new space", lambda: root.fill(BUCKET, 8, 4 * MIB, "third"))
     root.assert_holds(BUCKET, bodies)
+
+
+def test_health_and_usage_name_what_fills_the_disk_of_a_standalone_server(server, root):
+    wait("the undo log", lambda: server.json("account", "undo-log", "root")["days"])
+    root.fill(BUCKET, 3, 4 * MIB)
+    root.s3.delete_object(Bucket=BUCKET, Key="k0")
+    [space] = wait_for_space(server, object_bytes=8 * MIB, undo_log_bytes=4 * MIB)
+    assert sum(space.values()) == DISK_BYTES
+
+    with Path(server.data, "other-file").open("wb") as file:
+        os.posix_fallocate(file.fileno(), 0, shutil.disk_usage(server.data).free - 64 * MIB)
+
+    def outage():
+        problem = problems(server).get("disk-full")
+        return problem and problem["severity"] == "outage" and "other files take" in problem["help"]
+
+    wait("the outage", outage)
+    with pytest.raises(ClientError, match="full of stored data") as refusal:
+        root.fill(BUCKET, 64, MIB, "refused")
+    for text in (str(refusal.value), server.run("health", check=False).stdout, server.run("usage").stdout):
+        assert "cell" not in text.lower() and "node" not in text.lower(), text
 
 
 # Deleted data is freed only after the blueprint's grace period of a minute.

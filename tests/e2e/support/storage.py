@@ -71,3 +71,16 @@ def wait_for_copies(fleet, account, count, ignored=()):
         return len(found) >= count and found
 
     return wait(f"{count} copies", complete)
+
+
+def wait_for_space(fleet, **expected):
+    """Waits until `usage` shows these parts on every node, give or take their padding. Returns the breakdowns."""
+
+    def breakdowns():
+        spaces = [node["space"] for node in fleet.json("usage")["disks"]]
+        return all(space and is_expected(space) for space in spaces) and spaces
+
+    def is_expected(space):
+        return all(0.95 * size <= space[part] <= 1.1 * size for part, size in expected.items())
+
+    return wait(f"the space to be {expected}", breakdowns)

@@ -8,9 +8,10 @@
 
 pub mod bucket_history;
 mod expiry;
+pub mod reach;
 pub mod transfer;
 
-pub use expiry::{DiskShortage, bytes_max_during_shortage, due_commands};
+pub use expiry::{due_commands, index_bytes_of_oldest_records};
 
 use super::{
     format,

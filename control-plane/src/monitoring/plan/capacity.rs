@@ -12,11 +12,14 @@ use crate::{
     },
     hosts::plan::describe_hosts,
     limits::health::{SUCCESSOR_ADVICE_AGE_MAX, TRANSITION_REPORT_AFTER},
-    monitoring::rules::{self, DetectedProblem, capacity, standalone},
+    monitoring::rules::{self, DetectedProblem, capacity, space, standalone},
     placement::plan::headroom,
     transfers::moves,
 };
-use bulkhead_api::{BlueprintHeadroom, health::CellForecast};
+use bulkhead_api::{
+    BlueprintHeadroom,
+    health::{CellForecast, Severity},
+};
 use bulkhead_hosting::blueprint_proposal::{FitOptions, propose_blueprint};
 use bulkhead_model::{CellId, api::control_plane::ResourceKind, erasure::ErasureScheme};
 use bulkhead_raft_store::{StateReader, StoreError};
@@ -30,6 +33,7 @@ pub struct CapacityReport {
     pub problems: Vec<DetectedProblem>,
     pub forecasts: Vec<CellForecast>,
     pub full_cells: BTreeSet<CellId>,
+    pub notices: Vec<String>,
 }
 
 /// The inputs of the capacity checks.
@@ -90,11 +94,14 @@ impl CapacityCheck<'_> {
         let mut usage = CapacityUsage { used, ..record.capacity_usage(used) };
         let cell_report = cells::current_report(self.cx, id, record);
 
+        let nodes = cell_report.iter().flat_map(|cell| &cell.nodes);
+        let storages: Vec<_> = nodes.map(|node| node.storage.as_ref()).collect();
+        let shortened_logs = storages.iter().flatten().find_map(|storage| storage.shortened_undo_logs);
+        report.notices.extend(shortened_logs.map(|logs| space::shortened_undo_logs_notice(id, logs)));
+
         // A standalone cell may share its disk with other programs, so its capacity depends on the free space.
-        let standalone_report = cell_report.as_deref().filter(|_| record.is_standalone());
-        let standalone_disk =
-            standalone_report.and_then(|cell| Some(&cell.nodes.first()?.storage.as_ref()?.disk_totals));
-        let usable_bytes = standalone_disk.and_then(standalone::usable_bytes);
+        let standalone_storage = storages.first().copied().flatten().filter(|_| record.is_standalone());
+        let usable_bytes = standalone_storage.and_then(space::room_bytes);
         usage.capacity.bytes = usable_bytes.map_or(usage.capacity.bytes, |usable| used.bytes.saturating_add(usable));
 
         let counts = cell_report.as_deref().map(cells::request_counts);
@@ -106,10 +113,12 @@ impl CapacityCheck<'_> {
         let soon_full = capacity::soon_full_dimension(&forecast, now);
         report.forecasts.push(forecast);
 
-        if let Some(disk) = standalone_disk {
+        if let Some(storage) = standalone_storage {
             let time_left = soon_full.filter(|(dimension, _)| *dimension == ResourceKind::Bytes).map(|(_, time)| time);
-            report.full_cells.extend((usable_bytes == Some(0)).then(|| id.clone()));
-            report.problems.extend(standalone::disk_space_problem(id, used.bytes, disk, time_left));
+            let problem = space::standalone_problem(id, used.bytes, storage, time_left);
+            let is_full = problem.as_ref().is_some_and(|problem| problem.severity == Severity::Outage);
+            report.full_cells.extend(is_full.then(|| id.clone()));
+            report.problems.extend(problem);
         }
 
         let successor = self.purposes.successors.get(id);
@@ -128,7 +137,13 @@ impl CapacityCheck<'_> {
             None => self.replacement_advice((id, record), &usage, dimension, history)?,
         };
         report.full_cells.extend(time_left.is_none().then(|| id.clone()));
-        report.problems.push(capacity::full_cell_problem(id, &usage, dimension, time_left, remediation));
+        let mut problem = capacity::full_cell_problem(id, &usage, dimension, time_left, remediation);
+        if dimension == ResourceKind::Bytes && !storages.is_empty() {
+            // The sum is unknown unless every node has reported its part.
+            let cell_space = storages.iter().map(|storage| (*storage)?.space).sum();
+            problem.description = space::with_breakdown(&problem.description, cell_space);
+        }
+        report.problems.push(problem);
         Ok(())
     }
 

@@ -165,7 +165,7 @@ fn build_health_report(cx: &Context) -> Result<HealthReport, DirectoryError> {
         problems: with_start_times(detected_problems, latest.as_ref(), now),
         backup_summary,
         forecasts: capacity.forecasts,
-        notices: notices(&all_cells),
+        notices: [notices(&all_cells), capacity.notices].concat(),
     };
 
     *latest = Some(health.clone());

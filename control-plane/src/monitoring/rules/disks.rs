@@ -19,16 +19,7 @@ pub(super) fn storage_problems(node: &str, storage: &NodeStorage, slow_operation
     };
 
     let shard_disk_problem = storage.shard_disks.and_then(|disks| shard_disk_shortage_problem(node, disks));
-    if storage.disk_totals.full {
-        let tenant_impact = "writes are refused once most disks of the cell are full";
-        problems.push(warning(
-            ProblemKind::DiskFull,
-            subject,
-            "its disk is full",
-            tenant_impact,
-            "free disk space, or delete objects",
-        ));
-    }
+    problems.extend(super::space::node_problem(node, storage));
 
     // Every node checks for missing chunks after it starts. Report that check as a repair only if it has found some, or
     // if a disk is out of service.

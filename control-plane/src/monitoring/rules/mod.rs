@@ -22,6 +22,7 @@ mod requests;
 pub mod secrets;
 pub mod single_server;
 pub mod slo;
+pub mod space;
 pub mod standalone;
 mod workers;
 

@@ -22,6 +22,7 @@ mod queues;
 mod recovery;
 mod restrictions;
 mod rewind;
+mod space;
 mod storage;
 mod summary;
 mod users;
@@ -52,6 +53,7 @@ pub use rewind::{
     PlannedChange, ResumePausedActions, RewindCounts, RewindEffect, RewindPlan, RewindPlanRequest, RewindStatus,
     RewindTarget, SetBucketUndoDays, SetUndoDays, UNDO_DAYS_MAX, UndoLogStatus,
 };
+pub use space::{ShortenedUndoLogs, SpaceBreakdown, UndoLogReach};
 pub use storage::{
     CensusStatus, DiskCondition, DiskLatency, DiskStatus, ExtentStatus, NodeStorage, ScrubProgress, ScrubRequest,
     ScrubStatus, TrashStatus,

@@ -2,7 +2,7 @@
 
 #![allow(clippy::disallowed_methods, reason = "the `JsonSchema` derive generates calls to `unwrap`")]
 
-use crate::{AccountId, Timestamp};
+use crate::{AccountId, Timestamp, api::cell::UndoLogReach};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -62,6 +62,9 @@ pub struct AccountUsageReport {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[serde(rename = "current")]
     pub current_size: Option<DataSize>,
+    /// How far back the account can be rewound, whatever the period. Absent if it has no undo log.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub undo_log: Option<UndoLogReach>,
 }
 
 /// The size of a bucket or an account, including old versions and unfinished uploads.

@@ -75,7 +75,14 @@ pub fn usage(id: AccountId, period_bounds: &[Timestamp]) -> AccountUsageReport {
     };
     let periods = period_bounds.iter().zip(period_bounds.iter().skip(1)).map(period).collect();
     let buckets = vec![BucketUsageReport { bucket: Some(bucket(id).bucket), periods, current_size: None, quota: None }];
-    AccountUsageReport { account_id: id, display_name: format!("team-{id}"), buckets, queues: None, current_size: None }
+    AccountUsageReport {
+        account_id: id,
+        display_name: format!("team-{id}"),
+        buckets,
+        queues: None,
+        current_size: None,
+        undo_log: None,
+    }
 }
 
 pub fn cell_summary(nodes: &[NodeSummary], now: Timestamp) -> CellSummary {
@@ -177,6 +184,8 @@ fn node_storage(member: &Member) -> NodeStorage {
         machine_time: None,
         clock: None,
         stored_time: None,
+        space: None,
+        shortened_undo_logs: None,
         disk_totals: DiskStatus {
             condition,
             full: false,

@@ -17,6 +17,7 @@ import { get } from "./api.js";
 import { LIMITS, QUOTAS, accountBadge, latest, totals } from "./parts/accounts.js";
 import { DIMENSIONS, cellLink } from "./parts/cells.js";
 import { keyCard } from "./parts/keys.js";
+import { undoLogFigure } from "./parts/space.js";
 import { unknown, words } from "./parts/text.js";
 
 /** @import { Account, Amounts, UsageReport } from "./types.js" */
@@ -63,7 +64,8 @@ function quotas(account, report) {
     if (typeof quota !== "number") return { label, value, detail: "No quota" };
     return { label, value, detail: [used !== undefined && meter(label, used / quota), `Quota: ${format(quota)}`] };
   });
-  return stats(figures);
+  const undoLog = report?.accounts[0]?.undo_log;
+  return stats(undoLog ? [...figures, undoLogFigure(undoLog)] : figures);
 }
 
 /** @param {UsageReport} report */

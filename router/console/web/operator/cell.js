@@ -15,6 +15,7 @@ import { cellLink, certificateBadge, gauges, isInService, nodeStates, stateBadge
 import { hostLink, watchHosts } from "./parts/hosts.js";
 import { diskTable, jobTable, loadCards, noNodes } from "./parts/nodes.js";
 import { problemList } from "./parts/problems.js";
+import { spaceTable } from "./parts/space.js";
 import { commaSeparated, message, unknown, words } from "./parts/text.js";
 import { timeline } from "./parts/timeline.js";
 
@@ -29,9 +30,18 @@ export default function cell({ params: { cell: id }, query, signal }) {
   }
   const hostMap = watchHosts(signal);
   const summary = poll(signal, () => overview(id, hostMap(), signal));
-  const disks = poll(signal, async () => diskTable(id, (await get("cells/{id}/storage", { id, signal })).nodes));
+  const disks = poll(signal, async () => {
+    const { nodes } = await get("cells/{id}/storage", { id, signal });
+    const description = "The undo log and garbage are freed when uploads need the space.";
+    return h(
+      "div",
+      { class: "overview" },
+      card({ title: "Space", description }, spaceTable(id, nodes)),
+      card({ title: "Disks" }, diskTable(id, nodes)),
+    );
+  });
   const load = poll(signal, async () => loadCards(id, (await get("cells/{id}/load", { id, signal })).nodes));
-  return cellPage(id, "Overview", summary, card({ title: "Disks" }, disks), load);
+  return cellPage(id, "Overview", summary, disks, load);
 }
 
 /**

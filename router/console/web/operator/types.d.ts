@@ -73,11 +73,32 @@ export interface NodeDisk {
   read: { samples: number; p99_microseconds: number };
 }
 
+export interface SpaceBreakdown {
+  object_bytes: number;
+  undo_log_bytes: number;
+  garbage_bytes: number;
+  index_bytes: number;
+  spare_bytes: number;
+  reserve_bytes: number;
+  other_bytes: number;
+  free_bytes: number;
+}
+
+export interface UndoLogReach {
+  days: number;
+  seconds: number;
+  is_shortened: boolean;
+  bytes: number;
+}
+
 export interface NodeStorage extends NodeAnswer {
   slow: string[];
   storage: {
     disk: { condition: Variant; full: boolean; free_bytes: number | null };
     disks?: NodeDisk[];
+    /** Absent if it is unknown. */
+    space?: SpaceBreakdown;
+    shortened_undo_logs?: { accounts: number; shortest_seconds: number };
     extents: { live: number; dead: number }[];
     missing: number;
     corrupt: number;
@@ -190,6 +211,7 @@ export interface UsageReport {
     display_name: string;
     buckets: { periods: Record<string, number>[] }[];
     current?: { stored_bytes: number };
+    undo_log?: UndoLogReach;
   }[];
 }
 

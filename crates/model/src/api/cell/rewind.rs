@@ -17,8 +17,11 @@ pub struct UndoLogStatus {
     pub is_default: bool,
     /// The earliest time to which the account can be rewound; `None` without an undo log.
     pub earliest: Option<Timestamp>,
-    /// When records were last deleted before they expired, because the cell was full.
+    /// When records were last deleted before they expired, to free space.
     pub shortened_at: Option<Timestamp>,
+    /// Whether the log still covers less than `days` for that reason.
+    #[serde(default)]
+    pub is_shortened: bool,
     /// The size of the objects that are kept only because the undo log refers to them.
     pub bytes: u64,
     pub records: u64,

@@ -1,6 +1,6 @@
 //! The state of a node's chunk store, and requests to scrub it.
 
-use super::{ErasureCodingStats, NodeDisk, RepairProgress, ShardDiskCounts};
+use super::{ErasureCodingStats, NodeDisk, RepairProgress, ShardDiskCounts, ShortenedUndoLogs, SpaceBreakdown};
 use crate::{Az, NodeId, Timestamp};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -27,6 +27,12 @@ pub struct NodeStorage {
     /// All disks together.
     #[serde(rename = "disk")]
     pub disk_totals: DiskStatus,
+    /// Where the space of the disks is. `None` if the node has not measured it recently, or runs version 0.1.0.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub space: Option<SpaceBreakdown>,
+    /// `None` if no undo log is shortened, or if `space` is `None`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub shortened_undo_logs: Option<ShortenedUndoLogs>,
     /// The individual disks.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub disks: Vec<NodeDisk>,
