@@ -7,7 +7,9 @@ use crate::{
 use anyhow::Context as _;
 use bulkhead_cell_limits::{BLOCKING_THREADS_MAX, DISK_CLOSE_TIMEOUT};
 use bulkhead_service::{
-    Env, config, fail_point, open_files, shutdown,
+    Env,
+    budgets::{Budgets, ProcessKind},
+    config, fail_point, shutdown,
     telemetry::{self, ProcessIdentity},
 };
 use clap::Parser;
@@ -75,7 +77,7 @@ async fn run(mut config: Config) -> anyhow::Result<()> {
 
     let telemetry =
         telemetry::init(&env, &config.file.telemetry, &ProcessIdentity { service: "bulkhead-cell", labels })?;
-    open_files::raise_open_file_limit()?;
+    let env = Env { budgets: Budgets::for_this_process(ProcessKind::Fleet)?.into(), ..env };
     let node = Node::start(config, env.clone(), telemetry.metrics()).await.context("the node failed to start")?;
     let result = tokio::select! {
         signal_result = shutdown::wait_for_signal() => signal_result.map_err(Into::into),

@@ -467,7 +467,10 @@ async fn open_replica(
     env: &Env,
 ) -> Result<Replica, StartError> {
     let peer_token = config.peer_token_file.as_deref().map(Token::watch).transpose()?;
-    let replica_config = replica_config(config, peer_token, transport.clone());
+    let mut replica_config = replica_config(config, peer_token, transport.clone());
+    // A small standalone server has less memory for the directory.
+    replica_config.cache_bytes = replica_config.cache_bytes.min(env.budgets.cache_bytes);
+    replica_config.resources.memtable_bytes = replica_config.resources.memtable_bytes.min(env.budgets.cache_bytes);
 
     if let Some(SimulatedDependencies { disk, .. }) = simulated {
         let client = Client::new(replica_config.peer_token.as_ref(), transport.client_config());

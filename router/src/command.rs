@@ -4,7 +4,9 @@
 use crate::{config::Config, console::ConsoleFactory};
 use anyhow::Context as _;
 use bulkhead_service::{
-    Env, config, open_files, shutdown,
+    Env,
+    budgets::{Budgets, ProcessKind},
+    config, shutdown,
     telemetry::{self, ProcessIdentity},
 };
 use clap::Parser;
@@ -32,7 +34,7 @@ async fn serve(file: &Path, console_factory: ConsoleFactory) -> anyhow::Result<(
     let env = Env::system();
     let identity = ProcessIdentity { service: "bulkhead-router", labels: Vec::new() };
     let telemetry = telemetry::init(&env, &config.telemetry, &identity)?;
-    open_files::raise_open_file_limit()?;
+    let env = Env { budgets: Budgets::for_this_process(ProcessKind::Fleet)?.into(), ..env };
 
     let router = crate::start(env, &config, telemetry.metrics(), console_factory).await?;
     shutdown::wait_for_signal().await.context("waiting for a signal")?;

@@ -5,12 +5,11 @@
 use crate::{
     acme::AcmeConfig,
     console::ConsoleConfig,
-    limits, listeners,
+    limits,
     proxies::{TrustedProxies, TrustedProxiesConfig},
 };
 use bulkhead_service::{
     config::{ConfigError, DocumentedConfig, Validate, load},
-    http::ListenerOptions,
     telemetry::TelemetryConfig,
     tls::{TlsConfig, TlsFiles, check_plain_http_allowed},
 };
@@ -41,7 +40,7 @@ pub struct Config {
     /// Base domains for bucket websites (`bucket.<domain>`). These can be subdomains of `domains`.
     #[serde(default)]
     pub website_domains: Vec<String>,
-    /// Maximum number of connections from one IP address, up to the listener's total of 8,192. Clients behind the same
+    /// Maximum number of connections from one IP address, up to three quarters of the total. Clients behind the same
     /// NAT or HTTP proxy share this limit.
     #[serde(default = "default_connections_per_source")]
     pub connections_per_source_max: usize,
@@ -91,7 +90,7 @@ pub(crate) fn check_connections_per_source(per_source: usize) -> Result<(), Stri
         return Ok(());
     }
     Err(format!(
-        "connections_per_source_max is {per_source}, but must be from 1 to {max_connections} (the listener's \
+        "connections_per_source_max is {per_source}, but must be from 1 to {max_connections} (the highest \
          connection limit)"
     ))
 }
@@ -143,11 +142,6 @@ impl Config {
             config.validate_console().map_err(|reason| ConfigError::Malformed { file: console_file, reason })?;
         }
         Ok(config)
-    }
-
-    /// The options of a listener that tenants connect to.
-    pub(crate) fn listener_options(&self, name: &'static str) -> ListenerOptions {
-        listeners::options(name, self.connections_per_source_max, &self.trusted_proxies)
     }
 
     fn validate_console(&self) -> Result<(), String> {
@@ -278,8 +272,8 @@ mod tests {
             ("127.0.0.1:9001", "127.0.0.1:9000", "must differ"),
             ("127.0.0.1:9001", "0.0.0.0:9001", "admin is 0.0.0.0:9001, which other machines may reach"),
             ("control_plane_token_file", "domains = [\"localhost:9000\"]\ncontrol_plane_token_file", "without a port"),
-            ("control_plane_token_file", "connections_per_source_max = 0\ncontrol_plane_token_file", "from 1 to 8192"),
-            ("control_plane_token_file", "connections_per_source_max = 8193\ncontrol_plane_token_file", "is 8193"),
+            ("control_plane_token_file", "connections_per_source_max = 0\ncontrol_plane_token_file", "from 1 to 16384"),
+            ("control_plane_token_file", "connections_per_source_max = 16385\ncontrol_plane_token_file", "is 16385"),
             ("control_plane_token_file", "nonsense = 1\ncontrol_plane_token_file", "unknown field"),
         ] {
             let error = check(&VALID_CONFIG.replace(from, to)).expect_err(reason);

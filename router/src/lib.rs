@@ -106,6 +106,7 @@ impl Router {
         let table = Arc::new(SharedRoutingTable::new(saved_table, on_publish));
         Arc::clone(&upstreams).start_health_checks();
 
+        let buffered_bytes = usize::try_from(env.budgets.buffered_body_bytes).unwrap_or(usize::MAX);
         Self {
             env,
             domains,
@@ -113,7 +114,7 @@ impl Router {
             upstreams,
             request_permits: Arc::new(Semaphore::new(limits::IN_FLIGHT_MAX)),
             long_poll_permits: Arc::new(Semaphore::new(limits::LONG_POLLS_MAX)),
-            buffer_byte_permits: Arc::new(Semaphore::new(limits::BUFFERED_BYTES_MAX)),
+            buffer_byte_permits: Arc::new(Semaphore::new(buffered_bytes.min(limits::BUFFERED_BYTES_MAX))),
             settings,
             verified_connections: VerifiedConnections::default(),
             table_wait_permits: Semaphore::new(limits::ROUTING_ENTRY_WAITERS_MAX),
@@ -244,9 +245,12 @@ async fn start_inner(
     };
 
     sync.start();
+    let options = listeners::options("s3", &env, config.connections_per_source_max, &config.trusted_proxies);
     let certificates = match &config.s3_tls {
         None => None,
-        Some(s3_tls) => Some(start_public_tls(s3_tls, &config.data, &control_plane, &fleet_membership, &env).await?),
+        Some(tls) => {
+            Some(start_public_tls(tls, &config.data, &options, &control_plane, &fleet_membership, &env).await?)
+        }
     };
 
     let account_certificate = start_account_certificate(config, &control_plane, &fleet_membership, &env)?;
@@ -259,16 +263,22 @@ async fn start_inner(
         certificates,
         redirects_http: redirect,
     });
-    let options = config.listener_options("s3");
-    let (s3, s3_tls) = listeners::start(&router, config.s3, options, &config.trusted_proxies, https).await?;
+    let (s3, s3_tls) = listeners::start(&router, config.s3, options.clone(), &config.trusted_proxies, https).await?;
     let s3_ports = S3Ports {
         http: (!redirect).then_some(s3.address.port()),
         https: s3_tls.as_ref().map(|server| server.address.port()),
     };
 
-    let console =
-        console::start(Arc::clone(&router), config, console_factory, s3_ports, certificates.as_ref(), &transport)
-            .await?;
+    let console = console::start(
+        Arc::clone(&router),
+        config,
+        options,
+        console_factory,
+        s3_ports,
+        certificates.as_ref(),
+        &transport,
+    )
+    .await?;
     let readiness_check = admin::readiness_check(Arc::clone(&table));
     env.tasks.spawn("tell systemd", health::notify_systemd(Arc::clone(&readiness_check)));
 
@@ -307,6 +317,7 @@ async fn start_inner(
 async fn start_public_tls(
     config: &S3Tls,
     data_dir: &Path,
+    s3_options: &ListenerOptions,
     control_plane: &FailoverClient,
     fleet_membership: &Arc<FleetMembership>,
     env: &Env,
@@ -322,7 +333,8 @@ async fn start_public_tls(
         );
         let acme = acme.map_err(StartError::Acme)?;
         let address = acme_config.listen;
-        let challenges = serve(env, address, ListenerOptions::new("acme"), acme.challenge_routes());
+        let options = ListenerOptions { name: "acme", trusted_proxies: Arc::default(), ..s3_options.clone() };
+        let challenges = serve(env, address, options, acme.challenge_routes());
         challenges.await.map_err(|error| StartError::Listen { address, error })?;
         certificates.push(acme.tls_files());
         env.tasks.spawn("acme", acme.run());

@@ -10,11 +10,16 @@ pub const IN_FLIGHT_PER_CELL_MAX: usize = 1024;
 const _: () = assert!(IN_FLIGHT_PER_CELL_MAX * 8 <= IN_FLIGHT_MAX);
 /// The maximum number of requests that one account may have in flight to its cell. The rest of the cell's limit is for
 /// its other accounts.
-pub const IN_FLIGHT_PER_ACCOUNT_MAX: u64 = IN_FLIGHT_PER_CELL_MAX as u64 * 3 / 4;
+pub const IN_FLIGHT_PER_ACCOUNT_MAX: u64 = account_share(IN_FLIGHT_PER_CELL_MAX);
+
+/// Returns the part of a cell's limit on requests in flight that one account may use.
+pub const fn account_share(cell_limit: usize) -> u64 {
+    cell_limit as u64 * 3 / 4
+}
 
 /// The maximum number of long polls (requests that wait for queue messages) in total. The next two constants limit them
 /// per cell and per account. They do not count towards the limits on requests in flight.
-pub const LONG_POLLS_MAX: usize = CONNECTIONS_MAX / 2;
+pub const LONG_POLLS_MAX: usize = IN_FLIGHT_MAX / 2;
 pub const LONG_POLLS_PER_CELL_MAX: usize = 1024;
 pub const LONG_POLLS_PER_ACCOUNT_MAX: u64 = 512;
 /// How long one attempt of a long poll may take: the longest wait that SQS allows, plus the timeout of an ordinary
@@ -26,12 +31,11 @@ pub const LONG_POLL_PROBE_AFTER: Duration = Duration::from_secs(4);
 /// that it received stay hidden until their visibility timeout expires.
 pub const LONG_POLL_STOP_GRACE: Duration = Duration::from_secs(1);
 
-/// The maximum number of client connections. A cell that hangs ties up at most a quarter of them, because further
-/// requests and long polls for that cell exceed its limits and are rejected immediately.
-pub const CONNECTIONS_MAX: usize = 8192;
+/// The maximum number of client connections on a large machine. A cell that hangs ties up at most an eighth of them,
+/// because further requests and long polls for that cell exceed its limits and are rejected immediately.
+pub const CONNECTIONS_MAX: usize = bulkhead_service::limits::CLIENT_CONNECTIONS_MAX;
 const _: () = assert!(IN_FLIGHT_MAX <= CONNECTIONS_MAX);
-/// The default limit on connections from one source address. It is an eighth of the total, so that a single source
-/// cannot use all connections.
+/// The default limit on connections from one source address.
 pub const CONNECTIONS_PER_SOURCE_MAX: usize = 1024;
 /// The kernel's receive buffer for a connection to a node. Without this bound, 500 clients that read nothing filled 320
 /// MiB of receive buffers in a test. With it, a node with a round-trip time of 2 ms can still send 128 MiB/s over one

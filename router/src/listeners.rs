@@ -1,7 +1,8 @@
 //! The public S3 listeners of a router or a cell endpoint.
 
-use crate::{Router, StartError, limits, proxies::TrustedProxies, redirect};
+use crate::{Router, StartError, proxies::TrustedProxies, redirect};
 use bulkhead_service::{
+    Env,
     http::{HeaderCase, ListenerOptions, ServerHandle, serve},
     tls::PublicTls,
 };
@@ -18,13 +19,17 @@ pub struct HttpsConfig<'a> {
     pub redirects_http: bool,
 }
 
-/// Returns the options for a listener that tenants connect to.
-pub fn options(name: &'static str, connections_per_source_max: usize, proxies: &TrustedProxies) -> ListenerOptions {
+/// Returns the options for the listeners that tenants connect to. Call it once for a process, so that they share their
+/// limits.
+pub fn options(
+    name: &'static str,
+    env: &Env,
+    connections_per_source_max: usize,
+    proxies: &TrustedProxies,
+) -> ListenerOptions {
     ListenerOptions {
-        connections_max: limits::CONNECTIONS_MAX,
-        connections_per_source_max,
         trusted_proxies: Arc::clone(&proxies.proxy_protocol),
-        ..ListenerOptions::new(name)
+        ..ListenerOptions::public(name, &env.budgets, connections_per_source_max)
     }
 }
 

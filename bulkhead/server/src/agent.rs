@@ -104,10 +104,13 @@ impl<'a> Agent<'a> {
         let mut last_warning = None;
         loop {
             let mut result = self.register_if_changed().await?;
-            let host_apis = self.layout.host_api_addresses()?;
-            // A server that was removed cannot register, and learns of its removal only from the other hosts.
-            if result.is_ok() || !host_apis.is_empty() {
-                result = self.send_report(&host_apis).await;
+            let host_apis = self.layout.host_api_addresses();
+            match &host_apis {
+                // A server that was removed cannot register, and learns of its removal only from the other hosts.
+                Ok(apis) if result.is_ok() || !apis.is_empty() => result = self.send_report(apis).await,
+                Ok(_) => {}
+                // A file that cannot be read at the moment is no reason to stop serving.
+                Err(error) => result = Err(format!("{error:#}")),
             }
 
             let Err(reason) = result else {
@@ -122,7 +125,8 @@ impl<'a> Agent<'a> {
             };
 
             let elapsed = self.env.clock.now() - started_at;
-            if self.registered_capacity.is_none() && host_apis.is_empty() && elapsed > PART_READY_TIMEOUT {
+            let has_other_hosts = host_apis.is_ok_and(|apis| !apis.is_empty());
+            if self.registered_capacity.is_none() && !has_other_hosts && elapsed > PART_READY_TIMEOUT {
                 bail!("the control plane is not ready: {reason}");
             }
             if elapsed > WAIT_LOG_INTERVAL && last_warning.replace(reason.clone()).as_ref() != Some(&reason) {

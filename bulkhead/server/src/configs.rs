@@ -19,6 +19,7 @@ use bulkhead_model::NodeId;
 use bulkhead_service::{
     build, config,
     isolation::{Isolation, Peers},
+    limits::CLIENT_CONNECTIONS_MAX,
 };
 use std::{
     net::{SocketAddr, TcpListener},
@@ -131,6 +132,8 @@ impl Layout {
         set_address(&mut table, "s3", self.public.s3);
         set_address(&mut table, "admin", self.internal.router_admin);
         table.insert("control_plane".into(), apis);
+        // Behind a reverse proxy or a container's port forwarding, all clients have the same address.
+        table.entry("connections_per_source_max").or_insert(i64::try_from(CLIENT_CONNECTIONS_MAX)?.into());
         self.confine_listeners(&mut table)?;
         self.configure_console(&mut table)?;
         Ok(Configs { control_plane, node, router: ConfigFile::new(&self.host_dir, &process, &table) })

@@ -7,7 +7,7 @@ use crate::{
     data_dir,
     declarations::Declarations,
     environment::Environment,
-    limits::{DECLARATIONS_WAIT, PART_READY_TIMEOUT, RETRY_PAUSE, WAIT_LOG_INTERVAL},
+    limits::{DECLARATIONS_WAIT, METRICS_CONNECTIONS_MAX, PART_READY_TIMEOUT, RETRY_PAUSE, WAIT_LOG_INTERVAL},
     parts::Parts,
     regenerate, start_message, trial, working_overrides,
 };
@@ -24,9 +24,11 @@ use bulkhead_hosting::{
 };
 use bulkhead_router::console::ConsoleFactory;
 use bulkhead_service::{
-    Env, health,
-    http::{self, ListenerOptions},
-    open_files, shutdown,
+    Env,
+    budgets::{Budgets, ProcessKind},
+    health,
+    http::{self, ClientConnections, ListenerOptions},
+    shutdown,
     telemetry::{self, LogFormat, ProcessIdentity, TelemetryConfig},
 };
 use futures::FutureExt as _;
@@ -34,7 +36,8 @@ use std::{convert::Infallible, fs, path::Path, pin::pin, sync::Arc};
 use tokio::{sync::watch, time::timeout};
 
 /// Hides the routine events of Raft and of the control plane, which say nothing to the operator of one server.
-const DEFAULT_LOG_FILTER: &str = "warn,bulkhead_server=info,bulkhead_service::shutdown=info";
+const DEFAULT_LOG_FILTER: &str =
+    "warn,bulkhead_server=info,bulkhead_service::budgets=info,bulkhead_service::shutdown=info";
 /// Before the takeover, the only cell is in this process, and would be reported as unreachable at every start.
 const SINGLE_SERVER_LOG_FILTER: &str = "bulkhead_control_plane::context::cell_monitor=error";
 
@@ -67,8 +70,8 @@ pub async fn run(
     let mut logging = TelemetryConfig { log, format, ..TelemetryConfig::default() };
     logging.add_default_directives(bulkhead_raft_store::LIBRARY_LOG_FILTER);
     let identity = ProcessIdentity { service: "bulkhead-server", labels: Vec::new() };
-    let telemetry = telemetry::init_with_stdout(&env, &logging, &identity, wording::message)?;
-    open_files::raise_open_file_limit()?;
+    let telemetry = telemetry::init_with_stdout(&env, &logging, &identity, wording::encoded_message)?;
+    let env = Env { budgets: Budgets::for_this_process(ProcessKind::Standalone)?.into(), ..env };
 
     let environment = Environment::from_process()?;
     for name in &environment.ignored_names {
@@ -322,7 +325,9 @@ impl Server {
         if let Some(address) = self.layout.public.metrics {
             let metrics = parts.node.as_ref().map_or_else(|| parts.metrics.clone(), bulkhead_cell::node::Node::metrics);
             let routes = health::routes(metrics, Arc::new(Vec::new));
-            let listener = http::serve(&self.env, address, ListenerOptions::new("metrics"), routes).await;
+            let client_connections = Some(ClientConnections::new(METRICS_CONNECTIONS_MAX, METRICS_CONNECTIONS_MAX));
+            let options = ListenerOptions { client_connections, ..ListenerOptions::new("metrics") };
+            let listener = http::serve(&self.env, address, options, routes).await;
             listener.with_context(|| format!("cannot listen on {address}"))?;
         }
 

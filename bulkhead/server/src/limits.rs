@@ -1,4 +1,4 @@
-//! The server's timeouts and intervals.
+//! The server's limits, timeouts and intervals.
 
 use std::time::Duration;
 
@@ -11,6 +11,9 @@ pub const WAIT_LOG_INTERVAL: Duration = Duration::from_secs(2);
 /// The disk must change its size by this many thousandths before the cell's capacity follows. Some file systems report
 /// a slightly different size after every write.
 pub const CAPACITY_CHANGE_PERMILLE_MIN: u64 = 10;
+
+/// The maximum number of connections to the listener for metrics and health checks.
+pub const METRICS_CONNECTIONS_MAX: usize = 32;
 
 /// How long a server whose router cannot start waits for its fleet to send another configuration.
 pub const NEW_CONFIGURATION_TIMEOUT: Duration = Duration::from_secs(10);

@@ -4,7 +4,7 @@
 use crate::configs::ConfigFile;
 use anyhow::{Context as _, anyhow};
 use bulkhead_router::{RunningRouter, console::ConsoleFactory};
-use bulkhead_service::{Env, config, isolation::Isolation, telemetry::Metrics};
+use bulkhead_service::{Env, budgets::Budgets, config, isolation::Isolation, telemetry::Metrics};
 use futures::future::{BoxFuture, ready, select_all};
 use std::{future::pending, net::SocketAddr, sync::Arc};
 
@@ -15,6 +15,7 @@ pub struct Parts {
     node_address: Option<SocketAddr>,
     control_plane: Option<bulkhead_control_plane::node::Node>,
     router: Option<RunningRouter>,
+    budgets: Arc<Budgets>,
     envs: Vec<Env>,
     /// Applies to the parts that start from now on.
     pub isolation: Arc<Isolation>,
@@ -28,13 +29,14 @@ impl Parts {
             node_address: None,
             control_plane: None,
             router: None,
+            budgets: Arc::clone(&env.budgets),
             envs: vec![env],
             isolation: Arc::default(),
         }
     }
 
     fn new_env(&mut self) -> Env {
-        let env = Env { isolation: Arc::clone(&self.isolation), ..Env::system() };
+        let env = Env { isolation: Arc::clone(&self.isolation), budgets: Arc::clone(&self.budgets), ..Env::system() };
         self.envs.push(env.clone());
         env
     }

@@ -185,7 +185,7 @@ pub const METADATA_BLOCK_BYTES: usize = 4 << 10;
 /// The state store may use the process's file descriptor limit divided by this number, but at least [`OPEN_FILES_MIN`]
 /// descriptors.
 pub const OPEN_FILES_RLIMIT_DIVISOR: u64 = 8;
-pub const OPEN_FILES_MIN: u64 = 512;
+pub const OPEN_FILES_MIN: u64 = 128;
 /// The default and the highest limit of open files. An open file needs a few KiB of memory.
 pub const OPEN_FILES_DEFAULT: u64 = 16_384;
 pub const OPEN_FILES_MAX: u64 = 65_536;
@@ -207,6 +207,8 @@ pub const LEVEL0_COMPACTION_TRIGGER_FILES: i32 = 8;
 /// The percentages of garbage in blob files at which the state store starts and stops garbage collection.
 pub const BLOB_GC_START_PERCENT: u64 = 30;
 pub const BLOB_GC_STOP_PERCENT: u64 = 15;
+/// While disk space is short, garbage is collected from this percentage on.
+pub const BLOB_GC_SHORT_SPACE_PERCENT: u64 = 8;
 /// During garbage collection, the fraction of blob files, oldest first, from which a compaction copies the live values.
 pub const BLOB_GC_AGE_CUTOFF: f64 = 0.1;
 /// A range is compacted if an iterator must skip more than this many entries to get past its deleted keys.
@@ -231,6 +233,27 @@ pub const DAMAGE_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 pub const PEER_STATE_QUERY_TIMEOUT: Duration = Duration::from_secs(10);
 /// A node that could not rebuild its state runs for this long before it restarts again.
 pub const REBUILD_RETRY_DELAY: Duration = Duration::from_secs(10 * 60);
+/// A node that starts with a damaged state does not compact it for this long, nor during a merge that begins in this
+/// time. A compaction that reads the damage stops the node, and a merge needs running nodes.
+pub const DAMAGED_COMPACTION_DELAY: Duration = Duration::from_secs(60);
+/// The pause after a failed merge of damaged states. It doubles with each failure, up to the maximum.
+pub const MERGE_RETRY_DELAY_MIN: Duration = Duration::from_secs(5);
+pub const MERGE_RETRY_DELAY_MAX: Duration = Duration::from_secs(6 * 60 * 60);
+/// How many entries ahead of the applied position a merge asks for views, in successive attempts.
+pub const MERGE_POSITION_LEADS: [u64; 8] = [0, 0, 0, 8, 64, 512, 4_096, 32_768];
+/// How long a node waits to reach that position.
+pub const MERGE_POSITION_WAIT: Duration = Duration::from_secs(5);
+const _: () = assert!(MERGE_POSITION_WAIT.as_secs() < PEER_STATE_QUERY_TIMEOUT.as_secs());
+/// A node releases a view, and the log after it, if the merging node has not renewed it for this long.
+pub const MERGE_HOLD_TIMEOUT: Duration = Duration::from_secs(5 * 60);
+const _: () = assert!(MERGE_HOLD_TIMEOUT.as_secs() < LOG_PIN_STALL_TIMEOUT.as_secs());
+/// The size of a page of rows in a merge. A larger row has a page to itself.
+pub const MERGE_PAGE_BYTES: usize = 1 << 20;
+const _: () = assert!(MERGE_PAGE_BYTES < PEER_RESPONSE_BYTES_MAX);
+/// A merge fails when less space than this is free on the disk of the state.
+pub const MERGE_FREE_BYTES_MIN: u64 = 2 * CHECKPOINT_FREE_BYTES_MIN;
+/// A merged copy from which no node has been rebuilt after this time is deleted, and a newer one is merged.
+pub const MERGED_COPY_LIFETIME: Duration = Duration::from_secs(60 * 60);
 /// How often a node compares the digests of its latest entries with those of the other nodes.
 pub const DIGEST_COMPARISON_INTERVAL: Duration = Duration::from_secs(5);
 /// A voter that does not respond to this many consecutive rounds of status reports is demoted, and a learner is

@@ -1,10 +1,13 @@
-//! The buffer sizes of HTTP/1.1 connections.
+//! The buffer sizes of connections.
 //!
 //! A large buffer transfers a large body in fewer system calls. However, a buffer never shrinks, and a client can keep
 //! it full, so only a fixed number of connections get a large one. The size must be chosen when a connection opens,
 //! before anything is known about its requests, because hyper cannot change it later.
 
-use crate::limits::{CONNECTION_BUFFER_BYTES, LARGE_BUFFER_BYTES, LARGE_BUFFERS_MAX};
+use crate::{
+    budgets::Budgets,
+    limits::{CONNECTION_BUFFER_BYTES, LARGE_BUFFER_BYTES},
+};
 use std::sync::Arc;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
@@ -14,6 +17,10 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 pub struct BufferSizePolicy {
     default_bytes: usize,
     large_buffer_permits: Arc<Semaphore>,
+    /// One permit for each HTTP/2 connection that has a large flow-control window for uploads.
+    pub(crate) large_window_permits: Arc<Semaphore>,
+    /// One permit for each HTTP/2 request in flight. Over HTTP/1.1, the connection limit bounds the requests instead.
+    pub(crate) http2_request_permits: Arc<Semaphore>,
 }
 
 /// The buffer size that was assigned to one connection. Dropping this value allows another connection to get a large
@@ -26,18 +33,20 @@ pub(crate) struct AssignedBufferSize {
 }
 
 impl BufferSizePolicy {
-    /// Gives large buffers to at most [`LARGE_BUFFERS_MAX`] connections at a time, and [`CONNECTION_BUFFER_BYTES`] to
-    /// the others.
-    pub fn with_limited_large_buffers() -> Self {
+    /// Gives large buffers to as many connections as `budgets` allows, and [`CONNECTION_BUFFER_BYTES`] to the others.
+    pub fn with_limited_large_buffers(budgets: &Budgets) -> Self {
         Self {
             default_bytes: CONNECTION_BUFFER_BYTES,
-            large_buffer_permits: Arc::new(Semaphore::new(LARGE_BUFFERS_MAX)),
+            large_buffer_permits: Arc::new(Semaphore::new(budgets.large_buffers)),
+            large_window_permits: Arc::new(Semaphore::new(budgets.large_windows)),
+            http2_request_permits: Arc::new(Semaphore::new(budgets.client_connections)),
         }
     }
 
     /// The same size for all connections.
     pub fn uniform(bytes: usize) -> Self {
-        Self { default_bytes: bytes, large_buffer_permits: Arc::new(Semaphore::new(0)) }
+        let budgets = Budgets { large_buffers: 0, ..Budgets::default() };
+        Self { default_bytes: bytes, ..Self::with_limited_large_buffers(&budgets) }
     }
 
     /// Assigns a buffer size to a new connection.
@@ -56,9 +65,8 @@ mod tests {
 
     #[test]
     fn number_of_large_buffers_is_limited() {
-        let policy = BufferSizePolicy::with_limited_large_buffers();
-        let mut large_buffers: Vec<AssignedBufferSize> =
-            (0..LARGE_BUFFERS_MAX).map(|_| policy.clone().acquire()).collect();
+        let policy = BufferSizePolicy::with_limited_large_buffers(&Budgets { large_buffers: 3, ..Budgets::default() });
+        let mut large_buffers: Vec<AssignedBufferSize> = (0..3).map(|_| policy.clone().acquire()).collect();
         assert!(large_buffers.iter().all(|buffer| buffer.bytes == LARGE_BUFFER_BYTES));
         assert_eq!(policy.acquire().bytes, CONNECTION_BUFFER_BYTES);
         large_buffers.pop();

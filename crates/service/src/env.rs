@@ -4,7 +4,7 @@
 //! Code that needs the time takes a [`Clock`]; background work is started through [`Tasks`], which joins it at
 //! shutdown.
 
-use crate::{isolation::Isolation, limits::TIMER_GRANULARITY};
+use crate::{budgets::Budgets, isolation::Isolation, limits::TIMER_GRANULARITY};
 use bulkhead_model::{
     Timestamp,
     clock::{ClockJump, ClockReport, limit_stored_time},
@@ -35,24 +35,29 @@ pub struct Env {
     pub rng: Rng,
     pub tasks: Tasks,
     pub isolation: Arc<Isolation>,
+    pub budgets: Arc<Budgets>,
 }
 
 impl Env {
     /// The machine's clock and randomness.
     pub fn system() -> Self {
-        Self { clock: Clock::system(), rng: Rng::from_os(), tasks: Tasks::default(), isolation: Arc::default() }
+        Self::new(Clock::system(), Rng::from_os(), Tasks::default())
     }
 
     /// Returns an environment for tests: wall time does not advance until it is set, and randomness comes from `seed`.
     pub fn for_tests(seed: u64) -> Self {
         let clock = Clock::manual(Timestamp(1_750_000_000_000));
-        Self { clock, rng: Rng::from_seed(seed), tasks: Tasks::default(), isolation: Arc::default() }
+        Self::new(clock, Rng::from_seed(seed), Tasks::default())
     }
 
     /// Returns an environment for simulations. It uses no other threads, and blocking work takes simulated time.
     pub fn simulated(clock: Clock, rng: Rng, delay: SimulatedDiskDelay) -> Self {
         let tasks = Tasks { blocking_mode: BlockingMode::Simulated(delay), ..Tasks::default() };
-        Self { clock, rng, tasks, isolation: Arc::default() }
+        Self::new(clock, rng, tasks)
+    }
+
+    fn new(clock: Clock, rng: Rng, tasks: Tasks) -> Self {
+        Self { clock, rng, tasks, isolation: Arc::default(), budgets: Arc::default() }
     }
 }
 

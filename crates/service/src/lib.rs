@@ -5,6 +5,7 @@
 
 pub mod access;
 pub mod auth;
+pub mod budgets;
 pub mod buffers;
 pub mod build;
 pub mod cipher;

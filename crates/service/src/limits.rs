@@ -2,8 +2,17 @@
 
 use std::time::Duration;
 
-/// The maximum number of concurrent connections of one listener. Further clients wait in the kernel's backlog.
+/// The maximum number of concurrent connections of one internal listener. Further ones wait in the kernel's backlog.
 pub const CONNECTIONS_MAX: usize = 4096;
+/// The maximum number of connections of all public listeners of a process, on a machine that is large enough.
+pub const CLIENT_CONNECTIONS_MAX: usize = 16_384;
+/// The largest share of a process's client connections that one source address may have.
+pub const SOURCE_CONNECTIONS_PERCENT_MAX: usize = 75;
+/// The connections beyond a limit that are kept open to receive their refusal. Further ones are closed at once.
+pub const REFUSED_CONNECTIONS_MAX: usize = 64;
+/// How many idle connections are asked to close for one new connection, and how long each may take.
+pub const EVICTION_ATTEMPTS_MAX: usize = 16;
+pub const EVICTION_TIMEOUT: Duration = Duration::from_secs(1);
 /// The maximum number of connections that wait to be accepted. The kernel caps it at `net.core.somaxconn`.
 pub const LISTEN_BACKLOG: u32 = 4096;
 /// The maximum size of a request line and its headers. S3 allows 8 KiB of headers; presigned URLs and proxies need
@@ -20,11 +29,14 @@ pub const LARGE_BUFFERS_MAX: usize = 128;
 /// The maximum number of response bytes that the kernel holds and has not sent yet. Bytes in flight to the client do
 /// not count. Linux only.
 pub const SOCKET_UNSENT_BYTES_MAX: u32 = 256 << 10;
+/// Replaces [`SOCKET_UNSENT_BYTES_MAX`] until the client has taken [`FAST_CLIENT_BYTES`] without making the server wait
+/// for longer than [`FAST_CLIENT_WAIT_MAX`]. The buffers of a client that reads nothing take less than that.
+pub const SLOW_SOCKET_UNSENT_BYTES_MAX: u32 = 32 << 10;
+pub const FAST_CLIENT_BYTES: usize = 512 << 10;
+pub const FAST_CLIENT_WAIT_MAX: Duration = Duration::from_millis(150);
 
 /// The maximum number of in-flight requests on one HTTP/2 connection. Browsers expect 100.
 pub const HTTP2_REQUESTS_PER_CONNECTION_MAX: u32 = 100;
-/// The maximum number of in-flight requests on all HTTP/2 connections together.
-pub const HTTP2_TOTAL_REQUESTS_MAX: usize = 8192;
 /// The default flow-control window of an HTTP/2 connection: the bytes that a client may send before a handler has read
 /// them.
 pub const HTTP2_WINDOW_BYTES: u32 = 128 << 10;
@@ -111,9 +123,31 @@ pub const RESPONSE_PREALLOCATION_BYTES_MAX: u64 = 8 << 20;
 /// The shortest bearer token: 128 bits in hex.
 pub const TOKEN_CHARACTERS_MIN: usize = 32;
 
-/// A server warns if its open file limit is lower than this. A cell node's index alone keeps up to 512 files open, and
-/// a router needs a socket per connection.
-pub const OPEN_FILES_MIN: u64 = 4_096;
+/// A program without [budgets](crate::budgets) warns if its limit on open files is lower than this.
+pub const OPEN_FILES_WARNING_BELOW: u64 = 4_096;
+/// A standalone server, a router or a node does not start with less than these.
+pub const MEMORY_BYTES_MIN: u64 = 256 << 20;
+pub const OPEN_FILES_MIN: u64 = 1_024;
+/// Bodies get the memory beyond the first of these constants, divided by the second, but at most the third.
+pub const MEMORY_WITHOUT_BODIES_BYTES: u64 = 64 << 20;
+pub const BODY_MEMORY_DIVISOR: u64 = 3;
+pub const BODY_BYTES_MAX: u64 = 8 << 30;
+/// Client connections get the memory beyond the first of these constants, divided by the second. The third is the
+/// estimate for one connection whose buffer is full.
+pub const MEMORY_WITHOUT_CLIENTS_BYTES: u64 = 160 << 20;
+pub const CLIENT_MEMORY_DIVISOR: u64 = 2;
+pub const CLIENT_CONNECTION_MEMORY_BYTES: u64 = 80 << 10;
+const _: () =
+    assert!(MEMORY_WITHOUT_BODIES_BYTES < MEMORY_BYTES_MIN && MEMORY_WITHOUT_CLIENTS_BYTES < MEMORY_BYTES_MIN);
+/// The share of the memory for one cache or write buffer, and for the bodies that a router buffers.
+pub const CACHE_MEMORY_DIVISOR: u64 = 32;
+pub const BUFFERED_BODY_MEMORY_DIVISOR: u64 = 8;
+/// The memory that a process needs for each connection with large buffers, and for each with a large HTTP/2 window.
+pub const MEMORY_BYTES_PER_LARGE_BUFFER: u64 = 16 << 20;
+pub const MEMORY_BYTES_PER_LARGE_WINDOW: u64 = 256 << 20;
+/// The share of the open files for all client connections, and for the connections of one internal listener.
+pub const CLIENT_OPEN_FILES_DIVISOR: u64 = 3;
+pub const LISTENER_OPEN_FILES_DIVISOR: u64 = 4;
 
 /// The timers of periodic work are rounded to multiples of this interval, so that one wake-up serves all of them.
 pub const TIMER_GRANULARITY: Duration = Duration::from_millis(250);

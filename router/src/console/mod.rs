@@ -54,10 +54,11 @@ pub struct S3Ports {
     pub https: Option<u16>,
 }
 
-/// Starts the console if it is configured. It has the same connection limits and trusted proxies as the S3 listeners.
+/// Starts the console if it is configured. It shares the connection limits and trusted proxies of the S3 listeners.
 pub(crate) async fn start(
     router: Arc<Router>,
     config: &Config,
+    s3_options: ListenerOptions,
     console_factory: ConsoleFactory,
     s3_ports: S3Ports,
     certificates: Option<&PublicTls>,
@@ -83,7 +84,7 @@ pub(crate) async fn start(
     let tls =
         console_config.tls.then(|| Arc::clone(&certificates.expect("console.tls requires [s3_tls]").server_config));
     let address = console_config.listen;
-    let listener = serve(&env, address, ListenerOptions { tls, ..config.listener_options("console") }, handler).await;
+    let listener = serve(&env, address, ListenerOptions { name: "console", tls, ..s3_options }, handler).await;
     listener.map(Some).map_err(|error| StartError::Listen { address, error })
 }
 

@@ -24,7 +24,7 @@ pub struct EndpointConfig {
     /// Base domains for bucket websites (`bucket.<domain>`). Use the same list as on the routers.
     #[serde(default)]
     pub website_domains: Vec<String>,
-    /// Maximum number of connections from one IP address, up to the listener's total of 8,192.
+    /// Maximum number of connections from one IP address, up to three quarters of the total.
     #[serde(default = "default_connections_per_source")]
     pub connections_per_source_max: usize,
     /// Admin addresses of the routers to relay to. If empty, the node gets them from the control plane.

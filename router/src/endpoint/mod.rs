@@ -124,7 +124,7 @@ impl Endpoint {
         }
 
         let proxies = &config.trusted_proxies;
-        let options = listeners::options("endpoint", config.connections_per_source_max, proxies);
+        let options = listeners::options("endpoint", &self.router.env, config.connections_per_source_max, proxies);
         let (http, https) = listeners::start(&self.router, config.listen, options, proxies, https).await?;
         Ok(EndpointListeners { http, https, public_tls: self.public_tls.get().cloned() })
     }

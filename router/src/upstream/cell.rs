@@ -101,15 +101,16 @@ impl Drop for CellPermit {
 }
 
 impl SharedCellState {
-    pub(super) fn new(env: &Env) -> Self {
+    /// Creates the state of a cell that may have `requests_max` requests in flight.
+    pub(super) fn new(env: &Env, requests_max: usize) -> Self {
         Self {
             leader_id: AtomicU64::new(NO_LEADER),
             retry_budget: RetryBudget::new(env.clock.now()),
             throttle: Throttle::default(),
-            request_permits: Arc::new(Semaphore::new(limits::IN_FLIGHT_PER_CELL_MAX)),
+            request_permits: Arc::new(Semaphore::new(requests_max)),
             long_poll_permits: Arc::new(Semaphore::new(limits::LONG_POLLS_PER_CELL_MAX)),
             buffer_byte_permits: Arc::new(Semaphore::new(limits::BUFFERED_BYTES_PER_CELL_MAX)),
-            request_quotas: OwnerQuotas::new(limits::IN_FLIGHT_PER_ACCOUNT_MAX),
+            request_quotas: OwnerQuotas::new(limits::account_share(requests_max)),
             long_poll_quotas: OwnerQuotas::new(limits::LONG_POLLS_PER_ACCOUNT_MAX),
             buffer_quotas: OwnerQuotas::new(limits::BUFFERED_BYTES_PER_ACCOUNT_MAX),
             breaker: Breaker::new(&limits::CELL_BREAKER),
@@ -317,7 +318,11 @@ mod tests {
     const BODY_BYTES: u64 = limits::RESENDABLE_BODY_BYTES_MAX;
 
     fn cell(env: &Env, name: &str) -> UpstreamCell {
-        UpstreamCell::new(name.parse().expect("a valid name"), Vec::new(), Arc::new(SharedCellState::new(env)))
+        UpstreamCell::new(
+            name.parse().expect("a valid name"),
+            Vec::new(),
+            Arc::new(SharedCellState::new(env, limits::IN_FLIGHT_PER_CELL_MAX)),
+        )
     }
 
     fn account_quota_owner(n: u64) -> QuotaOwner {

@@ -53,7 +53,8 @@ impl Upstreams {
     }
 
     fn with_connector(env: Env, scheme: http::uri::Scheme, connector: client::Connector) -> Self {
-        let connections = client::Pool::new(connector, Some(BufferSizePolicy::with_limited_large_buffers()));
+        let connections =
+            client::Pool::new(connector, Some(BufferSizePolicy::with_limited_large_buffers(&env.budgets)));
         let started_at = env.clock.now();
         let readiness = tokio::sync::Mutex::default();
         Self { cells: ArcSwap::default(), connections, local_node: None, scheme, env, started_at, readiness }
@@ -90,8 +91,16 @@ impl Upstreams {
                 old_node.map_or_else(|| Arc::new(UpstreamNode::new(route)), Arc::clone)
             });
 
-            let nodes = nodes.collect();
-            let shared_state = old_cell.map_or_else(|| Arc::new(SharedCellState::new(&self.env)), |cell| cell.state());
+            let nodes: Vec<_> = nodes.collect();
+            // The cell of a standalone server cannot hang while its router runs, so it may have all the connections.
+            let is_standalone = exports_breaker_metrics && nodes.iter().any(|node| self.as_local_node(node).is_some());
+            let requests_max = if is_standalone {
+                self.env.budgets.client_connections.min(limits::IN_FLIGHT_MAX)
+            } else {
+                limits::IN_FLIGHT_PER_CELL_MAX
+            };
+            let shared_state =
+                old_cell.map_or_else(|| Arc::new(SharedCellState::new(&self.env, requests_max)), |cell| cell.state());
             let mut cell = UpstreamCell::new(id.clone(), nodes, shared_state);
             cell.exports_breaker_metrics = exports_breaker_metrics;
             (id.clone(), Arc::new(cell))

@@ -6,6 +6,7 @@ import re
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 
+import pytest
 from support.cell_endpoints import Node, exchange
 from support.errors import DENIED, OK, outcome
 from support.fleet import dev_options, read, wait
@@ -88,14 +89,15 @@ def rate_limit(node, owner, bucket):
 def connection_limit(node, owner, limit):
     source = "127.0.0.10"
     with ExitStack() as stack:
-        for _ in range(limit):
-            assert exchange(stack.enter_context(node.connect(source)), owner, "GET", "/").status == 200
-        try:
-            node.send(owner, "GET", "/", source=source)
-        except ConnectionError:
-            assert node.send(owner, "GET", "/", source=STRANGER).status == 200
-        else:
-            raise AssertionError("a connection over the limit was served")
+        connections = [stack.enter_context(node.connect(address)) for address in [STRANGER] + [source] * (limit + 1)]
+        for connection in connections:
+            assert exchange(connection, owner, "GET", "/").status == 200
+
+        # The connection over the limit has replaced the oldest one from its address, and no other.
+        with pytest.raises(ConnectionError):
+            exchange(connections.pop(1), owner, "GET", "/")
+        for connection in connections:
+            assert exchange(connection, owner, "GET", "/").status == 200
 
 
 @dev_options("--tls")

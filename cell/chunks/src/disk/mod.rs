@@ -4,6 +4,7 @@
 //! The implementations are [`RealDisk`], [`LinkedDisk`] for additional disks, and [`FaultyDisk`], which injects faults
 //! chosen by a seed. [`SlowDisk`] wraps any of them to simulate a given speed.
 
+mod allocation;
 mod direct;
 #[cfg(debug_assertions)]
 mod faulty;
@@ -14,6 +15,7 @@ mod real;
 mod slow;
 mod watched;
 
+pub use allocation::try_fallocate;
 #[cfg(debug_assertions)]
 pub use faulty::{DiskFault, FaultyDisk};
 pub use io_simulator::{DiskSpeed, IoSimulator, IoUsage};

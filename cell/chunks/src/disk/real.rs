@@ -2,6 +2,7 @@
 
 use super::{
     Disk, DiskFile,
+    allocation::{Allocation, PromisedBytes},
     direct::{DirectFile, StagingBuffer},
     lock::{DirectoryLock, LOCK_FILE},
 };
@@ -10,7 +11,7 @@ use arc_swap::ArcSwap;
 use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
 use rustix::{
-    fs::{Advice, AtFlags, FallocateFlags, SeekFrom, StatxFlags},
+    fs::{Advice, AtFlags, SeekFrom, StatxFlags},
     io::{Errno, ReadWriteFlags},
 };
 use std::{
@@ -30,6 +31,7 @@ pub struct RealDisk {
     dir: PathBuf,
     staging_buffer: Arc<Mutex<StagingBuffer>>,
     lock: ArcSwap<DirectoryLock>,
+    promised_bytes: PromisedBytes,
 }
 
 impl RealDisk {
@@ -39,7 +41,12 @@ impl RealDisk {
     /// Returns [`io::ErrorKind::WouldBlock`] if another process holds the lock.
     pub fn open(dir: &Path) -> io::Result<Self> {
         let lock = ArcSwap::from_pointee(DirectoryLock::acquire(dir)?);
-        Ok(Self { dir: dir.to_owned(), staging_buffer: StagingBuffer::new_shared()?, lock })
+        Ok(Self {
+            dir: dir.to_owned(),
+            staging_buffer: StagingBuffer::new_shared()?,
+            lock,
+            promised_bytes: PromisedBytes::default(),
+        })
     }
 
     /// Whether the path `dir` still refers to the directory that was opened.
@@ -81,12 +88,12 @@ impl Disk for RealDisk {
     fn create(&self, name: &str, len: u64) -> io::Result<Arc<dyn DiskFile>> {
         let path = self.dir.join(name);
         let file = OpenOptions::new().create_new(true).read(true).write(true).open(&path)?;
-        let setup_result = rustix::fs::fallocate(&file, FallocateFlags::empty(), 0, len)
-            .map_err(io::Error::from)
-            .and_then(|()| DirectFile::open(&path, &self.staging_buffer));
+        let allocation = Allocation::new(&self.promised_bytes);
+        let setup_result =
+            allocation.allocate(&file, 0..len).and_then(|()| DirectFile::open(&path, &self.staging_buffer));
 
         match setup_result {
-            Ok(direct_file) => Ok(Arc::new(RealFile { file, direct_file: direct_file.into() })),
+            Ok(direct_file) => Ok(Arc::new(RealFile { file, direct_file: direct_file.into(), allocation })),
             Err(error) => {
                 // Remove the file, because some space may have been allocated. If the removal fails too, the unfinished
                 // file is cleaned up when the store is next opened.
@@ -100,16 +107,21 @@ impl Disk for RealDisk {
         let path = self.dir.join(name);
         let file = OpenOptions::new().read(true).write(true).open(&path)?;
         file.set_len(file.metadata()?.len().min(len - PAGE_BYTES))?;
-        rustix::fs::fallocate(&file, FallocateFlags::empty(), 0, len)?;
+        let allocation = Allocation::new(&self.promised_bytes);
+        allocation.allocate(&file, 0..len)?;
         let direct_file = DirectFile::open(&path, &self.staging_buffer)?;
-        Ok(Arc::new(RealFile { file, direct_file: direct_file.into() }))
+        Ok(Arc::new(RealFile { file, direct_file: direct_file.into(), allocation }))
     }
 
     fn open(&self, name: &str) -> io::Result<Arc<dyn DiskFile>> {
         let file = OpenOptions::new().read(true).write(!self.is_read_only()).open(self.dir.join(name))?;
         // Do not open a descriptor for direct I/O. Only one more write is ever made to an existing file of chunks. It
         // adds the footer that lists them, and goes through the page cache.
-        Ok(Arc::new(RealFile { file, direct_file: RwLock::default() }))
+        Ok(Arc::new(RealFile {
+            file,
+            direct_file: RwLock::default(),
+            allocation: Allocation::new(&self.promised_bytes),
+        }))
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
@@ -123,7 +135,7 @@ impl Disk for RealDisk {
 
     fn free_bytes(&self) -> io::Result<u64> {
         let stat = rustix::fs::statvfs(&self.dir)?;
-        Ok(stat.f_bavail.saturating_mul(stat.f_frsize))
+        Ok(stat.f_bavail.saturating_mul(stat.f_frsize).saturating_sub(self.promised_bytes.get()))
     }
 
     fn total_bytes(&self) -> Option<u64> {
@@ -146,6 +158,7 @@ struct RealFile {
     /// The descriptor for direct I/O. `set_len` closes it, because a file is truncated when it is finished (sealed),
     /// and a finished file should use only one descriptor.
     direct_file: RwLock<Option<DirectFile>>,
+    allocation: Allocation,
 }
 
 impl DiskFile for RealFile {
@@ -160,9 +173,11 @@ impl DiskFile for RealFile {
     }
 
     fn write_at(&self, buffers: &mut [IoSlice<'_>], offset: u64) -> io::Result<()> {
+        let end = offset + buffers.iter().map(|buffer| buffer.len() as u64).sum::<u64>();
         if let Some(direct_file) = &*self.direct_file.read()
             && direct_file.write_at(buffers, offset)?
         {
+            self.allocation.record_write(end);
             return Ok(());
         }
 
@@ -181,6 +196,7 @@ impl DiskFile for RealFile {
             }
         }
 
+        self.allocation.record_write(end);
         Ok(())
     }
 
@@ -238,12 +254,14 @@ impl DiskFile for RealFile {
     }
 
     fn allocate(&self, range: Range<u64>) -> io::Result<()> {
-        Ok(rustix::fs::fallocate(&self.file, FallocateFlags::empty(), range.start, range.end - range.start)?)
+        self.allocation.allocate(&self.file, range)
     }
 
     fn set_len(&self, len: u64) -> io::Result<()> {
         *self.direct_file.write() = None;
-        self.file.set_len(len)
+        self.file.set_len(len)?;
+        self.allocation.record_truncation(len);
+        Ok(())
     }
 }
 

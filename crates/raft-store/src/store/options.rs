@@ -101,6 +101,6 @@ mod tests {
     #[test]
     fn open_files_are_limited_by_the_process_limit() {
         let limits = [Some(1_024), Some(4_096), Some(65_536), Some(1 << 20), Some(u64::MAX), None];
-        assert_eq!(limits.map(|limit| max_open_files(16_384, limit)), [512, 512, 8_192, 16_384, 16_384, 16_384]);
+        assert_eq!(limits.map(|limit| max_open_files(16_384, limit)), [128, 512, 8_192, 16_384, 16_384, 16_384]);
     }
 }

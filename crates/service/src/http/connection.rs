@@ -5,11 +5,13 @@
 
 use super::{
     BoxError, ClientAddress, ListenerOptions, RequestBody, TlsVersion,
+    activity::{ActiveBody, Activity},
     body::ReadProgress,
-    erased_handler::{ErasedHandler, ResponseBody, ResponseFuture},
+    erased_handler::{ErasedHandler, ResponseBody},
     http2,
     internal_client::InternalClient,
     minimum_rate::MinimumRate,
+    paced_socket::PacedSocket,
     proxy_protocol, revoked_clients,
     timeout_stream::TimeoutStream,
 };
@@ -18,13 +20,13 @@ use crate::{
     limits,
     tls::{VerifiedClient, certificate_errors},
 };
+use futures::future::BoxFuture;
 use http::{HeaderValue, Request, Response, StatusCode, header};
 use http_body_util::Either;
 use hyper::{body::Incoming, server::conn::http1, service::Service};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use std::{
     future::poll_fn,
-    io,
     pin::{Pin, pin},
     sync::{
         Arc,
@@ -49,15 +51,12 @@ pub(super) async fn identify_client(
     stop: &CancellationToken,
 ) -> Option<ClientInfo> {
     if !options.trusted_proxies.iter().any(|proxy| proxy.contains(peer.0.ip())) {
-        return Some(ClientInfo { address: peer, tls_version: None });
+        return Some(ClientInfo::new(peer, None));
     }
 
     let reason = match stop.run_until_cancelled(timeout(options.header_timeout, proxy_protocol::read(stream))).await? {
         Ok(Ok(proxy_header)) => {
-            return Some(ClientInfo {
-                address: proxy_header.address.map_or(peer, ClientAddress),
-                tls_version: proxy_header.tls_version,
-            });
+            return Some(ClientInfo::new(proxy_header.address.map_or(peer, ClientAddress), proxy_header.tls_version));
         }
         Ok(Err(error)) => error.to_string(),
         Err(_) => "timed out waiting for the PROXY protocol header".to_owned(),
@@ -82,16 +81,26 @@ pub(super) async fn run(
         return;
     }
 
-    if let Err(error) = limit_unsent_bytes(&stream) {
-        // This is not fatal. Serve the connection with the kernel's default limit.
-        tracing::debug!(server = options.name, %error, "the kernel's unsent bytes could not be limited");
-    }
-
+    let stream = PacedSocket::new(stream, clock.clone());
     let (tls, generation) = match (&options.mutual_tls, &options.tls) {
         (Some((mutual_tls, _)), _) => mutual_tls.current_server_config(),
         (None, Some(tls)) => (Arc::clone(tls), 0),
         (None, None) => return serve_http1(stream, client, None, handler, options, clock, stop).await,
     };
+
+    // The future is boxed, so that a connection without TLS does not pay for its size.
+    Box::pin(accept_tls(stream, (tls, generation), client, handler, options, clock, stop)).await;
+}
+
+async fn accept_tls(
+    stream: PacedSocket,
+    (tls, generation): (Arc<rustls::ServerConfig>, u64),
+    client: ClientInfo,
+    handler: ErasedHandler,
+    options: &ListenerOptions,
+    clock: &Clock,
+    stop: &CancellationToken,
+) {
     match timeout(limits::TLS_HANDSHAKE_TIMEOUT, TlsAcceptor::from(tls).accept(stream)).await {
         Ok(Ok(stream)) => {
             let session = stream.get_ref().1;
@@ -113,7 +122,7 @@ pub(super) async fn run(
                     let reason = format!("refused the client {}, whose certificate is revoked", client.address.0.ip());
                     certificate_errors::warn_rate_limited(&reason, clock.now());
                 }
-                () = serve_tls(stream, client, internal_client, handler, options, clock, stop) => {}
+                () = serve_tls(stream, client.clone(), internal_client, handler, options, clock, stop) => {}
             }
         }
         Ok(Err(error)) => {
@@ -131,7 +140,7 @@ pub(super) async fn run(
 }
 
 async fn serve_tls(
-    stream: TlsStream<TcpStream>,
+    stream: TlsStream<PacedSocket>,
     client: ClientInfo,
     internal_client: Option<InternalClient>,
     handler: ErasedHandler,
@@ -148,28 +157,21 @@ async fn serve_tls(
     }
 }
 
-/// Limits the unsent bytes in the kernel, to avoid reading, verifying and copying data for a client that may never read
-/// it.
-#[cfg(target_os = "linux")]
-fn limit_unsent_bytes(stream: &TcpStream) -> io::Result<()> {
-    socket2::SockRef::from(stream).set_tcp_notsent_lowat(limits::SOCKET_UNSENT_BYTES_MAX)
-}
-
-#[cfg(not(target_os = "linux"))]
-fn limit_unsent_bytes(_: &TcpStream) -> io::Result<()> {
-    Ok(())
-}
-
 /// The client's address and TLS version, which are added to the extensions of each request.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone)]
 pub(super) struct ClientInfo {
     pub address: ClientAddress,
     pub tls_version: Option<TlsVersion>,
+    pub activity: Activity,
 }
 
 impl ClientInfo {
+    pub fn new(address: ClientAddress, tls_version: Option<TlsVersion>) -> Self {
+        Self { address, tls_version, activity: Activity::default() }
+    }
+
     /// Adds the client's address and TLS version to the request's extensions.
-    pub fn attach_to<B>(self, mut request: Request<B>) -> Request<B> {
+    pub fn attach_to<B>(&self, mut request: Request<B>) -> Request<B> {
         request.extensions_mut().insert(self.address);
         if let Some(tls) = self.tls_version {
             request.extensions_mut().insert(tls);
@@ -192,7 +194,8 @@ pub(super) async fn serve_http1<IO>(
 {
     let peer = client.address;
     let minimum_rate = MinimumRate::new(clock.clone(), options.slow_client_lag_max, options.bytes_per_second_min);
-    let timeout_stream = TimeoutStream::new(io, options.header_timeout, options.stall_timeout, minimum_rate.clone());
+    let timeout_stream = TimeoutStream::new(io, options.header_timeout, options.stall_timeout, minimum_rate.clone())
+        .with_activity(client.activity.clone());
     let service = ConnectionService {
         handler,
         client,
@@ -255,17 +258,19 @@ struct ConnectionService {
 }
 
 impl Service<Request<Incoming>> for ConnectionService {
-    type Response = Response<ResponseBody>;
+    type Response = Response<ActiveBody>;
     type Error = BoxError;
-    type Future = ResponseFuture;
+    type Future = BoxFuture<'static, Result<Self::Response, BoxError>>;
 
     fn call(&self, mut request: Request<Incoming>) -> Self::Future {
+        let active_request = self.client.activity.begin_request();
+        let keep_active = move |body| ActiveBody { body, _request: active_request };
         if self.has_ambiguous_framing.load(Ordering::Relaxed) {
-            return Box::pin(std::future::ready(Ok(ambiguous_request_response())));
+            return Box::pin(std::future::ready(Ok(ambiguous_request_response().map(keep_active))));
         }
 
         if let Some(response) = self.internal_client.as_ref().and_then(|client| client.refusal(&mut request)) {
-            return Box::pin(std::future::ready(Ok(response)));
+            return Box::pin(std::future::ready(Ok(response.map(keep_active))));
         }
 
         let has_expect_header = expects_continue(&request);
@@ -283,7 +288,7 @@ impl Service<Request<Incoming>> for ConnectionService {
             if must_close(has_expect_header, &progress) {
                 response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
             }
-            Ok(response)
+            Ok(response.map(keep_active))
         })
     }
 }

@@ -41,13 +41,6 @@ use tokio_util::sync::CancellationToken;
 /// The ALPN identifier of HTTP/2.
 pub const ALPN: &[u8] = b"h2";
 
-/// One permit for each connection that has a large flow-control window for uploads.
-static LARGE_WINDOW_PERMITS: Semaphore = Semaphore::const_new(limits::HTTP2_LARGE_WINDOWS_MAX);
-
-/// One permit for each in-flight HTTP/2 request in this process. Over HTTP/1.1, the connection limit bounds the number
-/// of requests instead.
-static REQUEST_PERMITS: Semaphore = Semaphore::const_new(limits::HTTP2_TOTAL_REQUESTS_MAX);
-
 /// Connection-specific headers, which HTTP/2 does not allow.
 static HTTP1_ONLY_HEADERS: [HeaderName; 5] = [
     header::CONNECTION,
@@ -98,16 +91,17 @@ pub(super) async fn serve<IO>(
         let has_drain_timed_out = tokio::select! {
             accepted = connection.accept() => match accepted {
                 Some(Ok((request, mut responder))) => {
-                    let Ok(permit) = REQUEST_PERMITS.try_acquire() else {
+                    let Ok(permit) = options.buffer_policy.http2_request_permits.try_acquire() else {
                         // `REFUSED_STREAM` tells clients that nothing was executed, so they retry the request.
                         responder.send_reset(Reason::REFUSED_STREAM);
                         continue;
                     };
                     if large_window_permit.is_none() && !request.body().is_end_stream() {
-                        large_window_permit = try_enlarge_window(&mut connection);
+                        large_window_permit = try_enlarge_window(&mut connection, &options.buffer_policy.large_window_permits);
                     }
-                    let response_future = handle_request(request, responder, client, handler.clone(), options, minimum_rate.clone(), clock);
-                    responses.push(response_future.inspect(|_| drop(permit)));
+                    let response_future = handle_request(request, responder, &client, handler.clone(), options, minimum_rate.clone(), clock);
+                    let active_request = client.activity.begin_request();
+                    responses.push(response_future.inspect(|_| drop((permit, active_request))));
                     continue;
                 }
                 Some(Err(error)) => return tracing::debug!(server = listener_name, %peer, %error, "a connection broke"),
@@ -117,6 +111,7 @@ pub(super) async fn serve<IO>(
                 if let Err(error) = result {
                     tracing::debug!(server = listener_name, %peer, %error, "an answer was cut off");
                 }
+                client.activity.record_all_sent();
                 if responses.is_empty() && !is_draining {
                     timer.as_mut().reset(clock.now() + options.idle_timeout);
                 }
@@ -138,11 +133,14 @@ pub(super) async fn serve<IO>(
 
 /// Enlarges the connection's flow-control window, if the memory budget allows it. With the small window, uploads are
 /// slow on high-latency networks.
-fn try_enlarge_window<IO>(connection: &mut Connection<IO, Bytes>) -> Option<SemaphorePermit<'static>>
+fn try_enlarge_window<'a, IO>(
+    connection: &mut Connection<IO, Bytes>,
+    permits: &'a Semaphore,
+) -> Option<SemaphorePermit<'a>>
 where
     IO: AsyncRead + AsyncWrite + Unpin,
 {
-    let permit = LARGE_WINDOW_PERMITS.try_acquire().ok()?;
+    let permit = permits.try_acquire().ok()?;
     connection.set_target_window_size(limits::HTTP2_LARGE_WINDOW_BYTES);
     Some(permit)
 }
@@ -158,7 +156,7 @@ type SharedResponder = Arc<Mutex<Option<SendResponse<Bytes>>>>;
 async fn handle_request(
     request: Request<RecvStream>,
     responder: SendResponse<Bytes>,
-    client: ClientInfo,
+    client: &ClientInfo,
     handler: ErasedHandler,
     options: &ListenerOptions,
     minimum_rate: MinimumRate,

@@ -4,7 +4,9 @@
 //! A handler is a `tower` service over [`RequestBody`], such as an axum `Router`. The peer's address is in the
 //! request's extensions as [`ClientAddress`]. This module does not depend on the API that is served.
 
+mod activity;
 mod body;
+mod client_connections;
 mod connection;
 mod erased_handler;
 mod framing;
@@ -14,18 +16,21 @@ mod header_case;
 mod http2;
 mod internal_client;
 mod minimum_rate;
+mod paced_socket;
 mod proxy_protocol;
 mod revoked_clients;
 pub mod source_limiter;
 mod timeout_stream;
 
 pub use body::{BodyError, RequestBody};
+pub use client_connections::ClientConnections;
 pub use header_case::HeaderCase;
 pub use http2::ALPN as HTTP2_ALPN;
 
 use crate::{
     Env,
     access::Gate,
+    budgets::Budgets,
     buffers::BufferSizePolicy,
     client::AsyncStream,
     limits, simulated_machine,
@@ -91,6 +96,9 @@ impl TlsVersion {
 pub struct ListenerOptions {
     /// The listener's name in logs and metrics: `s3`, `admin`, `peer` or `api`.
     pub name: &'static str,
+    /// The limits of a public listener. They replace the next two, which are for internal listeners.
+    pub client_connections: Option<ClientConnections>,
+    /// The maximum number of connections, if the process's [`Budgets`] allow that many.
     pub connections_max: usize,
     /// The maximum number of connections from one source address. Further connections are closed as soon as they are
     /// accepted.
@@ -120,10 +128,11 @@ impl ListenerOptions {
     pub fn new(name: &'static str) -> Self {
         Self {
             name,
+            client_connections: None,
             connections_max: limits::CONNECTIONS_MAX,
-            // All Bulkhead processes may share one source address; public listeners set a lower limit.
+            // All Bulkhead processes may share one source address.
             connections_per_source_max: limits::CONNECTIONS_MAX,
-            buffer_policy: BufferSizePolicy::with_limited_large_buffers(),
+            buffer_policy: BufferSizePolicy::with_limited_large_buffers(&Budgets::default()),
             header_timeout: limits::HEADER_TIMEOUT,
             idle_timeout: limits::IDLE_TIMEOUT,
             stall_timeout: limits::STALL_TIMEOUT,
@@ -134,6 +143,15 @@ impl ListenerOptions {
             tls: None,
             mutual_tls: None,
             path_for_revoked_clients: None,
+        }
+    }
+
+    /// Returns the options of a public listener. The listeners that use clones of them share their limits.
+    pub fn public(name: &'static str, budgets: &Budgets, connections_per_source_max: usize) -> Self {
+        Self {
+            client_connections: Some(ClientConnections::new(budgets.client_connections, connections_per_source_max)),
+            buffer_policy: BufferSizePolicy::with_limited_large_buffers(budgets),
+            ..Self::new(name)
         }
     }
 
@@ -256,7 +274,7 @@ fn start(env: &Env, address: SocketAddr, options: ListenerOptions, handler: Eras
 
     let accept_loop = AcceptLoop {
         env: env.clone(),
-        connection_permits: Arc::new(Semaphore::new(options.connections_max)),
+        connection_permits: Arc::new(Semaphore::new(options.connections_max.min(env.budgets.listener_connections))),
         source_limiter: SourceLimiter::new(options.connections_per_source_max),
         options: Arc::new(options),
         stop: server.stop.clone(),
@@ -272,7 +290,7 @@ fn new_acceptor(env: Env, options: ListenerOptions, handler: ErasedHandler) -> s
         let env = env.clone();
         let options = options.clone();
         let handler = handler.clone();
-        let client = connection::ClientInfo { address: ClientAddress(peer), tls_version: None };
+        let client = connection::ClientInfo::new(ClientAddress(peer), None);
         Box::pin(async move {
             connection::serve_http1(stream, client, None, handler, &options, &env.clock, &env.tasks.stop_token()).await
         })
@@ -325,7 +343,55 @@ impl AcceptLoop {
         let open_connections = metrics::gauge!("bulkhead_http_connections", "server" => self.options.name);
         let rejected_connections =
             metrics::counter!("bulkhead_http_connections_refused_total", "server" => self.options.name);
-        while let Some((mut stream, peer, permit)) = self.accept_next(&listener).await {
+        let accept_all = async {
+            match &self.options.client_connections {
+                Some(clients) => self.accept_clients(&listener, clients, handler, open_connections).await,
+                None => self.accept_peers(&listener, handler, open_connections, rejected_connections).await,
+            }
+        };
+
+        self.stop.run_until_cancelled(accept_all).await;
+        self.connections.close();
+    }
+
+    /// Accepts the connections of a public listener. None has to wait for another to finish.
+    async fn accept_clients(
+        &self,
+        listener: &TcpListener,
+        clients: &ClientConnections,
+        handler: ErasedHandler,
+        open_connections: metrics::Gauge,
+    ) {
+        loop {
+            let (stream, peer) = self.accept_next(listener).await;
+            let Some(admission) = clients.admit(&self.options).await else { continue };
+            let clients = clients.clone();
+            let options = Arc::clone(&self.options);
+            let stop = self.stop.clone();
+            let handler = handler.clone();
+            let open_connections = open_connections.clone();
+            let clock = self.env.clock.clone();
+
+            let connection = async move {
+                let _gauge_guard = ConnectionGaugeGuard::new(open_connections);
+                clients.serve(admission, (stream, ClientAddress(peer)), handler, &options, &clock, &stop).await;
+            };
+            self.env.tasks.spawn_for_client("connection", self.connections.track_future(Box::pin(connection)));
+        }
+    }
+
+    /// Accepts the connections of an internal listener. Those beyond the limit wait in the kernel's backlog.
+    async fn accept_peers(
+        &self,
+        listener: &TcpListener,
+        handler: ErasedHandler,
+        open_connections: metrics::Gauge,
+        rejected_connections: metrics::Counter,
+    ) {
+        loop {
+            let permit =
+                Arc::clone(&self.connection_permits).acquire_owned().await.expect("the semaphore is never closed");
+            let (mut stream, peer) = self.accept_next(listener).await;
             let options = Arc::clone(&self.options);
             let stop = self.stop.clone();
             let handler = handler.clone();
@@ -353,30 +419,17 @@ impl AcceptLoop {
 
             self.env.tasks.spawn_for_client("connection", self.connections.track_future(connection));
         }
-
-        self.connections.close();
     }
 
-    /// Accepts the next connection as soon as the connection limit allows it. Returns `None` when the server is
-    /// stopping.
-    async fn accept_next(
-        &self,
-        listener: &TcpListener,
-    ) -> Option<(TcpStream, SocketAddr, tokio::sync::OwnedSemaphorePermit)> {
-        let accept = async {
-            let permit =
-                Arc::clone(&self.connection_permits).acquire_owned().await.expect("the semaphore is never closed");
-            loop {
-                match listener.accept().await {
-                    Ok((stream, peer)) => return (stream, peer, permit),
-                    Err(error) => {
-                        tracing::warn!(server = self.options.name, %error, "a connection could not be accepted");
-                        tokio::time::sleep(limits::ACCEPT_RETRY_DELAY).await;
-                    }
+    async fn accept_next(&self, listener: &TcpListener) -> (TcpStream, SocketAddr) {
+        loop {
+            match listener.accept().await {
+                Ok(accepted) => return accepted,
+                Err(error) => {
+                    tracing::warn!(server = self.options.name, %error, "a connection could not be accepted");
+                    tokio::time::sleep(limits::ACCEPT_RETRY_DELAY).await;
                 }
             }
-        };
-
-        self.stop.run_until_cancelled(accept).await
+        }
     }
 }

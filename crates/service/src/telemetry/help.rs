@@ -96,7 +96,8 @@ const HELP: &[(&str, &str)] = &[
     ("health_problems", "Fleet problems reported by `bulkhead health`."),
     ("http_connection_panics_total", "Connections that ended with a panic."),
     ("http_connections", "Open connections."),
-    ("http_connections_refused_total", "Connections rejected because the source address reached its limit."),
+    ("http_connections_evicted_total", "Idle client connections that were closed to make room for new ones."),
+    ("http_connections_refused_total", "Connections rejected because the process or the source reached its limit."),
     ("http_proxy_headers_refused_total", "Connections with an unexpected or invalid PROXY header."),
     ("http_tls_handshakes_failed_total", "TLS handshakes that failed."),
     ("job_failures_total", "Failed steps of background jobs."),
@@ -159,6 +160,7 @@ const HELP: &[(&str, &str)] = &[
     ("setting_version", "Version of the settings in use."),
     ("slo_allowed_ratio", "Share of a cell's requests that may fail, or be slow."),
     ("slo_budget_left_ratio", "Remaining fraction of a cell's 28-day error budget; negative if exceeded."),
+    ("spooled_chunks_total", "Chunks that uploads filled on disk, because memory for bodies was short."),
     ("tls_certificate_remaining_seconds", "Time until a certificate expires; negative afterwards."),
     ("transfer_jobs_total", "Transfer jobs started, by kind and by whether a worker process or the leader runs them."),
     (

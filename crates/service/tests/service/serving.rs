@@ -12,7 +12,7 @@ use axum::{
 use bulkhead_model::IpNetwork;
 use bulkhead_service::{
     Env,
-    http::{ClientAddress, HeaderCase, ListenerOptions, ServerHandle, serve},
+    http::{ClientAddress, ClientConnections, HeaderCase, ListenerOptions, ServerHandle, serve},
 };
 use http_body_util::BodyExt as _;
 use std::{
@@ -396,6 +396,100 @@ async fn connection_beyond_the_limit_waits_until_another_closes() {
     );
     drop(first);
     assert!(read_until(&mut second, "127.0.0.1").await.starts_with("HTTP/1.1 200"));
+}
+
+const PEER_REQUEST: &str = "GET /peer HTTP/1.1\r\nHost: h\r\n\r\n";
+
+fn public_options(total_max: usize, per_source_max: usize) -> ListenerOptions {
+    let timeout = Duration::from_hours(1);
+    let client_connections = Some(ClientConnections::new(total_max, per_source_max));
+    ListenerOptions { client_connections, header_timeout: timeout, idle_timeout: timeout, ..options() }
+}
+
+/// Connects from the address `127.0.0.host`.
+async fn connect_from(server: &ServerHandle, host: u8) -> TcpStream {
+    let socket = TcpSocket::new_v4().expect("a socket");
+    socket.bind(([127, 0, 0, host], 0).into()).expect("loopback is a whole network");
+    socket.connect(server.address).await.expect("a connection")
+}
+
+/// Starts an upload, and waits until its handler asks for the body.
+async fn begin_upload(server: &ServerHandle, host: u8) -> TcpStream {
+    let mut stream = connect_from(server, host).await;
+    let head = "PUT /store HTTP/1.1\r\nHost: h\r\nContent-Length: 1\r\nExpect: 100-continue\r\n\r\n";
+    assert!(send_and_read(&mut stream, head, "\r\n\r\n").await.starts_with("HTTP/1.1 100"));
+    stream
+}
+
+async fn is_served(stream: &mut TcpStream) -> bool {
+    send_and_read(stream, PEER_REQUEST, "127.0.0.").await.starts_with("HTTP/1.1 200")
+}
+
+#[tokio::test]
+async fn new_client_replaces_the_connection_that_has_been_idle_for_longest() {
+    let server = start_server(public_options(4, 4), routes()).await;
+    let mut upload = begin_upload(&server, 2).await;
+    let mut recently_used = connect_from(&server, 3).await;
+    let mut unfinished = connect_from(&server, 4).await;
+    unfinished.write_all(b"GET /peer HTTP/1.1\r\nHost").await.expect("connected");
+    let mut used = connect_from(&server, 5).await;
+    assert!(is_served(&mut used).await && is_served(&mut recently_used).await);
+
+    let _second_upload = begin_upload(&server, 6).await;
+    assert!(is_closed_by_server(&mut unfinished).await);
+    let _third_upload = begin_upload(&server, 7).await;
+    assert!(is_closed_by_server(&mut used).await);
+
+    assert!(is_served(&mut recently_used).await);
+    assert!(send_and_read(&mut upload, "x", "stored 1").await.starts_with("HTTP/1.1 200"));
+}
+
+#[tokio::test]
+async fn client_is_refused_with_a_reason_if_no_connection_is_idle() {
+    let (route, _, produced_bytes) = endless_route();
+    let options = public_options(2, 2);
+    let server = start_server(options.clone(), routes().route("/endless", route)).await;
+    let second_listener = start_server(options, routes()).await;
+    let mut upload = begin_upload(&server, 2).await;
+    let mut download = connect_from(&server, 3).await;
+    send_and_read(&mut download, "GET /endless HTTP/1.1\r\nHost: h\r\n\r\n", "200 OK").await;
+    assert!(produced_bytes.load(Ordering::Relaxed) > 0);
+
+    let mut refused = connect_from(&second_listener, 4).await;
+    let response = send_and_read(&mut refused, PEER_REQUEST, "</Error>").await;
+    assert!(response.starts_with("HTTP/1.1 503") && response.contains("limit on open files"), "{response}");
+    assert!(is_closed_by_server(&mut refused).await);
+
+    send_and_read(&mut upload, "x", "stored 1").await;
+    assert!(is_served(&mut connect_from(&second_listener, 4).await).await);
+}
+
+#[tokio::test]
+async fn response_that_the_client_has_not_read_is_not_cut_off_for_a_new_client() {
+    let routes = routes().route("/large", get(|| async { vec![b'a'; 16 << 20] }));
+    let server = start_server(public_options(1, 1), routes).await;
+    let mut download = connect_from(&server, 2).await;
+    send_and_read(&mut download, "GET /large HTTP/1.1\r\nHost: h\r\n\r\n", "200 OK").await;
+
+    let response = send_and_read(&mut connect_from(&server, 3).await, PEER_REQUEST, "\r\n\r\n").await;
+    assert!(response.starts_with("HTTP/1.1 503"), "{response}");
+    download.read_exact(&mut vec![0; 15 << 20]).await.expect("the response continues");
+}
+
+#[tokio::test]
+async fn source_at_its_limit_replaces_only_its_own_idle_connections() {
+    let server = start_server(public_options(8, 3), routes()).await;
+    let mut other_source = connect_from(&server, 3).await;
+    assert!(is_served(&mut other_source).await);
+    let mut idle = connect_from(&server, 2).await;
+    assert!(is_served(&mut idle).await);
+    let _uploads = [begin_upload(&server, 2).await, begin_upload(&server, 2).await];
+
+    let _last_upload = begin_upload(&server, 2).await;
+    assert!(is_closed_by_server(&mut idle).await);
+    let response = send_and_read(&mut connect_from(&server, 2).await, PEER_REQUEST, "</Error>").await;
+    assert!(response.starts_with("HTTP/1.1 503") && response.contains("Your address"), "{response}");
+    assert!(is_served(&mut other_source).await);
 }
 
 #[tokio::test]

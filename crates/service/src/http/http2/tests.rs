@@ -54,7 +54,7 @@ async fn connect() -> TestConnection {
 
     env.tasks.spawn("server", async move {
         let options = ListenerOptions { stall_timeout: TEST_STALL_TIMEOUT, ..ListenerOptions::new("test") };
-        let client = ClientInfo { address: ClientAddress(([127, 0, 0, 1], 1).into()), tls_version: None };
+        let client = ClientInfo::new(ClientAddress(([127, 0, 0, 1], 1).into()), None);
         serve(server_io, client, ErasedHandler::new(routes()), &options, &clock, &server_stop).await;
         drop(closed_guard);
     });
