@@ -12,7 +12,7 @@ use crate::{
     mutation_digests,
     snapshot::{Checkpoints, StoredCheckpoint},
     store::{Overlay, Store, WriteStallPolicy},
-    types::{Entry, LogId, Outcome, SnapshotMeta, StoredMembership, TypeConfig},
+    types::{Entry, LogId, Outcome, SnapshotMeta, StoredMembership, TypeConfig, position_after},
 };
 use bulkhead_service::{env::Tasks, fail_point::FailPoint};
 use futures::{Stream, StreamExt};
@@ -78,7 +78,7 @@ impl RaftStateMachine<TypeConfig> for StateMachineAdapter {
         // Fuse the stream, because the final call of `next_batch` polls it again after it has ended.
         let mut entries = entries.fuse();
         loop {
-            let (batch, responders) = next_batch(&mut entries).await?;
+            let (batch, responders) = next_batch(&mut entries, self.store.next_requested_position()).await?;
             let Some(last_log_id) = batch.last().map(|entry| entry.log_id) else { return Ok(()) };
             metrics::histogram!("bulkhead_replica_apply_batch_entries").record(count_as_f64(batch.len()));
 
@@ -149,8 +149,11 @@ fn to_raft_snapshot(checkpoint: Arc<StoredCheckpoint>) -> SnapshotOf<TypeConfig,
 
 type Responder = Option<ApplyResponder<TypeConfig>>;
 
-/// Takes the next entries from the stream, up to the count and size limits of one batch.
-async fn next_batch<Strm>(entries: &mut Strm) -> Result<(Vec<Entry>, Vec<Responder>), io::Error>
+/// Takes the next entries from the stream, up to the count and size limits of one batch, and up to `end_position`.
+async fn next_batch<Strm>(
+    entries: &mut Strm,
+    end_position: Option<u64>,
+) -> Result<(Vec<Entry>, Vec<Responder>), io::Error>
 where
     Strm: Stream<Item = Result<EntryResponder<TypeConfig>, io::Error>> + Unpin,
 {
@@ -161,8 +164,12 @@ where
         let Some(item) = entries.next().await else { break };
         let (entry, responder) = item?;
         bytes += payload_bytes(&entry.payload);
+        let is_last = end_position == Some(position_after(Some(&entry.log_id)));
         batch.push(entry);
         responders.push(responder);
+        if is_last {
+            break;
+        }
     }
 
     Ok((batch, responders))

@@ -54,8 +54,7 @@ pub(crate) async fn run(server: Arc<PeerServer>, peers: PeerRpc) {
         if let Some((block, damage_marker)) =
             first_block_differing_from_majority(&own_digests, &peer_digests).zip(database.damage_marker())
         {
-            damage_marker
-                .mark_damaged(&format!("the entries up to {block} had a different result on most other nodes"));
+            damage_marker.mark_diverged(block);
         }
         if peer_digests.iter().all(|other| other.keys().next_back() >= own_digests.keys().next_back()) {
             last_compared = own_digests;

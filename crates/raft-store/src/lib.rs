@@ -28,6 +28,7 @@ mod log;
 mod log_pins;
 mod log_retention;
 mod medium;
+mod merge;
 mod monitor;
 mod mutation_digests;
 mod network;

@@ -85,6 +85,7 @@ impl RaftMonitor {
             if gauges_updated_at.is_none_or(|updated_at| now >= updated_at + GAUGE_UPDATE_INTERVAL) {
                 gauges_updated_at = Some(now);
                 self.update_gauges(&raft_metrics);
+                self.server.held_views.release_expired(now);
             }
 
             let appended_bytes = self.log.appended_bytes();

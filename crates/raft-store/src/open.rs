@@ -15,6 +15,7 @@ use crate::{
     log_pins::LogPins,
     machine::StateMachine,
     medium::{Backend, Log},
+    merge::HeldViews,
     monitor::RaftMonitor,
     network::{NetworkFactory, PeerRpc, PeerServer, path},
     propose::{Leader, LeaderOps, Proposer, current_leader},
@@ -32,6 +33,7 @@ use bulkhead_model::NodeId;
 use bulkhead_service::{Env, auth::Token};
 use futures::FutureExt as _;
 use openraft::SnapshotPolicy;
+use parking_lot::Mutex;
 use std::{
     borrow::Borrow,
     fs::File,
@@ -136,6 +138,8 @@ pub(crate) async fn open(
         latency_tracker: Arc::default(),
         status_reports: Arc::default(),
         expelled_nodes: Arc::clone(&peer_rpc.expelled_nodes),
+        held_views: HeldViews::default(),
+        merged_copy: Mutex::default(),
         is_restarting: AtomicBool::new(false),
         has_lost_data: AtomicBool::new(false),
     };

@@ -2,14 +2,18 @@
 //!
 //! The copy is made at startup, because damage can also stop Raft or prevent the database from opening. A running node
 //! restarts for this purpose once its group has a majority without it. The node keeps its stored vote and its log, so
-//! Raft's safety guarantees still hold. If no node has an intact state, the node keeps the damaged one and serves all
-//! rows that are still readable.
+//! Raft's safety guarantees still hold. If no node has an intact state, the damaged nodes serve all rows that are still
+//! readable, and try to [merge](crate::merge) an intact copy from which the first of them can be rebuilt.
 
 use crate::{
     format_version,
-    limits::{DAMAGE_CHECK_INTERVAL, PEER_STATE_QUERY_TIMEOUT, REBUILD_RETRY_DELAY},
+    limits::{
+        DAMAGE_CHECK_INTERVAL, DAMAGED_COMPACTION_DELAY, MERGE_RETRY_DELAY_MAX, MERGE_RETRY_DELAY_MIN,
+        MERGED_COPY_LIFETIME, PEER_STATE_QUERY_TIMEOUT, REBUILD_RETRY_DELAY,
+    },
     medium::Log,
     membership::leader_candidates,
+    merge::{Merge, MergeError},
     network::{PeerRpc, PeerServer, path, wire},
     quorum::is_majority,
     snapshot::{self, Checkpoints, StoredCheckpoint, run_blocking},
@@ -41,7 +45,8 @@ use tokio_util::io::StreamReader;
 /// rebuild can still find its peers.
 const MEMBERS_FILE: &str = "MEMBERS";
 
-/// A node's report on whether its state is damaged, and how many entries it has applied.
+/// A node's report on whether its state is damaged, and how many entries it has applied. A node that offers a merged
+/// copy reports on that copy instead.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 pub(crate) struct StateHealth {
     pub is_damaged: bool,
@@ -83,7 +88,11 @@ fn may_restart(
 ) -> bool {
     let available_nodes =
         peer_health.iter().filter(|(id, health)| !health.is_damaged || **id > node).map(|(id, _)| *id).collect();
-    is_majority(voter_sets, &available_nodes) && peer_health.values().any(|health| health.can_be_source(log_start))
+    is_majority(voter_sets, &available_nodes) && has_source(peer_health, log_start)
+}
+
+fn has_source(peer_health: &BTreeMap<u64, StateHealth>, log_start: u64) -> bool {
+    peer_health.values().any(|health| health.can_be_source(log_start))
 }
 
 /// Waits until the state is damaged and the node should restart. A leader with a damaged state that may not restart yet
@@ -91,9 +100,22 @@ fn may_restart(
 pub(crate) async fn wait_until_restart_needed(server: &PeerServer, peer_rpc: &PeerRpc, last_rebuild_failed: bool) {
     let clock = &server.leader_ops.env.clock;
     let mut retry_at = last_rebuild_failed.then(|| clock.now() + REBUILD_RETRY_DELAY);
+    let store = &server.leader_ops.format_gate.store;
+    let mut enable_compactions_at = store.damage_reason().map(|_| clock.now() + DAMAGED_COMPACTION_DELAY);
+    let mut merge_at = clock.now();
+    let mut merge_retry_delay = MERGE_RETRY_DELAY_MIN;
     loop {
         clock.sleep_coarse(DAMAGE_CHECK_INTERVAL).await;
-        let is_damaged = server.leader_ops.format_gate.store.damage_reason().is_some();
+        if enable_compactions_at.is_some_and(|enable_at| clock.now() >= enable_at) {
+            let task_store = Arc::clone(store);
+            let enable = move || task_store.enable_compactions().map_err(io::Error::other);
+            match run_blocking(&server.leader_ops.env.tasks, enable).await {
+                Ok(()) => enable_compactions_at = None,
+                Err(error) => tracing::error!(%error, "cannot enable the compaction of the index"),
+            }
+        }
+
+        let is_damaged = store.damage_reason().is_some();
         metrics::gauge!("bulkhead_replica_damaged").set(u8::from(is_damaged));
         if !is_damaged {
             continue;
@@ -102,15 +124,24 @@ pub(crate) async fn wait_until_restart_needed(server: &PeerServer, peer_rpc: &Pe
         let metrics = server.raft.metrics().borrow_watched().clone();
         let membership = metrics.membership_config.membership();
         let peer_health = fetch_peer_health(server.node_id, membership, peer_rpc).await;
-        let is_safe_to_restart = |peer_health: &_| {
-            may_restart(
-                server.node_id,
-                position_after(metrics.purged.as_ref()),
-                membership.get_joint_config(),
-                peer_health,
-            )
-        };
+        let log_start = position_after(metrics.purged.as_ref());
+        if !peer_health.is_empty() && !has_source(&peer_health, log_start) && clock.now() >= merge_at {
+            let merge = Merge { server, peer_rpc, membership };
+            if let Err(error) = offer_merged_copy(&merge, &Vec::from_iter(peer_health.into_keys()), log_start).await {
+                tracing::error!(%error, "cannot merge an intact index");
+                merge_at = clock.now() + merge_retry_delay;
+                merge_retry_delay = MERGE_RETRY_DELAY_MAX.min(merge_retry_delay * 2);
+            }
+            continue;
+        }
 
+        // A merge provides a new source, so an earlier failure is no reason to wait.
+        if server.held_views.take_was_called() {
+            retry_at = None;
+        }
+
+        let is_safe_to_restart =
+            |peer_health: &_| may_restart(server.node_id, log_start, membership.get_joint_config(), peer_health);
         if retry_at.is_none_or(|retry_at| clock.now() >= retry_at) && is_safe_to_restart(&peer_health) {
             if let Err(error) = prepare_restart(server).await {
                 tracing::error!(%error, "cannot copy the index");
@@ -135,6 +166,40 @@ pub(crate) async fn wait_until_restart_needed(server: &PeerServer, peer_rpc: &Pe
             tracing::warn!(%error, "a leader with a damaged index cannot step down");
         }
     }
+}
+
+/// Merges an intact copy and offers it to the other nodes. Stops as soon as another node can be a source, because that
+/// node has been rebuilt or has merged a copy of its own.
+async fn offer_merged_copy(merge: &Merge<'_>, peers: &[u64], log_start: u64) -> Result<(), MergeError> {
+    let Merge { server, peer_rpc, membership } = *merge;
+    let env = &server.leader_ops.env;
+    let offer = async {
+        prepare_restart(server).await?;
+        let copy = merge.run(peers).await?;
+        tracing::warn!(position = copy.position(), "an intact index was merged; another node will copy it");
+        *server.merged_copy.lock() = Some(copy);
+        env.clock.sleep_coarse(MERGED_COPY_LIFETIME).await;
+        Ok::<_, MergeError>(())
+    };
+    let wait_for_other_source = async {
+        loop {
+            // The pause is random, so that two nodes rarely give up their copies for each other at the same time.
+            tokio::time::sleep(DAMAGE_CHECK_INTERVAL / 2 + env.rng.jitter(DAMAGE_CHECK_INTERVAL)).await;
+            merge.renew_views().await;
+            if has_source(&fetch_peer_health(server.node_id, membership, peer_rpc).await, log_start) {
+                break;
+            }
+        }
+    };
+
+    let result = tokio::select! {
+        biased;
+        result = Box::pin(offer) => result,
+        () = Box::pin(wait_for_other_source) => Ok(()),
+    };
+    let copy = server.merged_copy.lock().take();
+    env.tasks.run_blocking_work(move || drop(copy)).await.map_err(io::Error::other)?;
+    result
 }
 
 /// Fails if a restart would be useless, because the damage cannot be recorded for the next process or the disk has no

@@ -142,6 +142,13 @@ impl MemoryDisk {
             .for_each(|contents| contents.durable.damaged_family = Some(family.index));
     }
 
+    /// Like [`Self::corrupt_family`], for one row. A cursor cannot pass it either.
+    pub fn corrupt_row(&self, family: StateColumnFamily, key: &[u8]) {
+        for contents in self.inner.lock().databases.values_mut() {
+            contents.durable.damaged_row = Some((family.index, key.to_vec()));
+        }
+    }
+
     /// Returns whether `needle` occurs in a durable key or log entry.
     pub fn contains_bytes(&self, needle: &[u8]) -> bool {
         let inner = self.inner.lock();

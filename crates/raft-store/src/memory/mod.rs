@@ -27,6 +27,8 @@ pub struct MemoryStore {
     families: BTreeMap<u8, FamilyRows>,
     /// The index of a family that simulates corruption: reads of its rows fail with a checksum error.
     damaged_family: Option<u8>,
+    /// The family and key of a row that simulates a bad block: every read and every cursor that reaches it fails.
+    damaged_row: Option<(u8, Vec<u8>)>,
     #[serde(skip)]
     empty_map: FamilyRows,
 }
@@ -62,7 +64,12 @@ impl MemoryStore {
     /// Fails if the store is damaged.
     pub(crate) fn verify(&self) -> Result<(), StoreError> {
         self.damaged_family
+            .or(self.damaged_row.as_ref().map(|(family, _)| *family))
             .map_or(Ok(()), |family| Err(StoreError::Store(format!("checksum mismatch in family {family}"))))
+    }
+
+    fn is_damaged_row(&self, family: StateColumnFamily, key: &[u8]) -> bool {
+        self.damaged_row.as_ref().is_some_and(|(index, damaged_key)| *index == family.index && damaged_key == key)
     }
 
     fn family_rows(&self, family: StateColumnFamily) -> &FamilyRows {
@@ -73,26 +80,28 @@ impl MemoryStore {
 impl StateReader for MemoryStore {
     fn get(&self, family: StateColumnFamily, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
         let value = self.family_rows(family).get(key).cloned();
-        if value.is_some() && self.damaged_family == Some(family.index) {
+        if value.is_some() && (self.damaged_family == Some(family.index) || self.is_damaged_row(family, key)) {
             self.verify()?;
         }
         Ok(value)
     }
 
     fn cursor(&self, family: StateColumnFamily) -> Box<dyn Cursor + '_> {
-        Box::new(MemoryCursor { rows: self.family_rows(family), remaining: None, entry: None })
+        Box::new(MemoryCursor { store: self, family, remaining: None, entry: None })
     }
 }
 
 struct MemoryCursor<'a> {
-    rows: &'a FamilyRows,
+    store: &'a MemoryStore,
+    family: StateColumnFamily,
     remaining: Option<Range<'a, Vec<u8>, Bytes>>,
     entry: Option<(&'a Vec<u8>, &'a Bytes)>,
 }
 
 impl Cursor for MemoryCursor<'_> {
     fn seek(&mut self, key: &[u8]) -> Result<(), StoreError> {
-        self.remaining = Some(self.rows.range::<[u8], _>((Bound::Included(key), Bound::Unbounded)));
+        let rows = self.store.family_rows(self.family);
+        self.remaining = Some(rows.range::<[u8], _>((Bound::Included(key), Bound::Unbounded)));
         self.advance()
     }
 
@@ -102,6 +111,10 @@ impl Cursor for MemoryCursor<'_> {
 
     fn advance(&mut self) -> Result<(), StoreError> {
         self.entry = self.remaining.as_mut().and_then(Iterator::next);
+        if self.entry.take_if(|(key, _)| self.store.is_damaged_row(self.family, key)).is_some() {
+            self.remaining = None;
+            self.store.verify()?;
+        }
         Ok(())
     }
 }

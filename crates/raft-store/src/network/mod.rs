@@ -39,6 +39,7 @@ pub(crate) mod path {
     pub const STATE_HEALTH: &str = "/raft/condition";
     pub const MUTATION_DIGESTS: &str = "/raft/digests";
     pub const DOWNLOAD_STATE: &str = "/raft/state";
+    pub const MERGE: &str = "/raft/merge";
     pub const READ_INDEX: &str = "/raft/read-index";
     pub const CURRENT_VOTE: &str = "/raft/held-vote";
     pub const REQUEST_LEASES: &str = "/raft/request-leases";

@@ -14,6 +14,7 @@ use crate::{
     identity,
     limits::{DEFAULT_PROPOSAL_TIMEOUT, PEER_BODY_BYTES_MAX},
     log_pins::LogPins,
+    merge::{self, HeldViews, MergeCall},
     propose::LeaderOps,
     rebuild::StateHealth,
     slow_leader::LatencyTracker,
@@ -44,6 +45,7 @@ use futures::TryStreamExt;
 use http::{HeaderMap, StatusCode};
 use http_body_util::{BodyExt, Limited};
 use openraft::{async_runtime::watch::WatchReceiver, errors::Fatal, raft::AppendEntriesRequest};
+use parking_lot::Mutex;
 use serde::{Serialize, de::DeserializeOwned};
 use std::{
     convert::Infallible,
@@ -71,6 +73,9 @@ pub(crate) struct PeerServer {
     pub latency_tracker: Arc<LatencyTracker>,
     pub status_reports: Arc<StatusReports>,
     pub expelled_nodes: Arc<ExpelledNodes>,
+    pub held_views: HeldViews,
+    /// An intact copy that this node has [merged](crate::merge), and offers in place of its damaged state.
+    pub merged_copy: Mutex<Option<Arc<StoredCheckpoint>>>,
     /// Whether this node is about to restart to rebuild its state. If so, other nodes must not count it towards a
     /// majority.
     pub is_restarting: AtomicBool,
@@ -121,6 +126,7 @@ pub(crate) fn router(server: Arc<PeerServer>, token: Option<Token>) -> Router {
         .route(listed!(path::STATE_HEALTH), post(state_health))
         .route(listed!(path::MUTATION_DIGESTS), post(mutation_digests))
         .route(listed!(path::DOWNLOAD_STATE), post(download_state))
+        .route(listed!(path::MERGE), post(merge_call))
         .route(listed!(path::READ_INDEX), post(read_index))
         .route(listed!(path::CURRENT_VOTE), post(current_vote))
         .route(listed!(path::REQUEST_LEASES), post(request_leases))
@@ -272,6 +278,9 @@ async fn state_health(State(server): ServerState, request: Request) -> Result<By
         if server.is_restarting.load(Ordering::SeqCst) {
             return Err(Fatal::Stopped);
         }
+        if let Some(copy) = &*server.merged_copy.lock() {
+            return Ok(StateHealth { is_damaged: false, applied_position: copy.position() });
+        }
         let store = &server.leader_ops.format_gate.store;
         let applied = *store.watch_applied_position().borrow();
         Ok::<_, Fatal<TypeConfig>>(StateHealth {
@@ -295,13 +304,19 @@ async fn download_state(State(server): ServerState) -> Result<Body, ErrorRespons
     let tasks = server.leader_ops.env.tasks.clone();
     let take_checkpoint = move || {
         let store = &server.leader_ops.format_gate.store;
-        let checkpoint =
-            server.checkpoints.create_temporary(&store.database(), store.families()).map_err(io::Error::other)?;
+        let merged_copy = server.merged_copy.lock().clone();
+        let checkpoint = merged_copy
+            .map_or_else(|| server.checkpoints.create_temporary(&store.database(), store.families()), Ok)
+            .map_err(io::Error::other)?;
         Ok((snapshot::checkpoint_header(server.stored_vote(), &checkpoint)?, checkpoint))
     };
 
     let (header, checkpoint) = snapshot::run_blocking(&tasks, take_checkpoint).await.map_err(unavailable)?;
     Ok(Body::from_stream(snapshot::checkpoint_body(&header, checkpoint, tasks).map_err(unavailable)?))
+}
+
+async fn merge_call(State(server): ServerState, request: Request) -> Result<Bytes, ErrorResponse> {
+    respond(request, |(caller, call): (u64, MergeCall)| merge::handle_call(&server, caller, call)).await
 }
 
 async fn checkpoint_transfer(State(server): ServerState, request: Request) -> Result<Bytes, ErrorResponse> {

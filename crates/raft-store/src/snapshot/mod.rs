@@ -142,6 +142,11 @@ impl Checkpoints {
         files::remove_if_exists(&checkpoint.dir.path)
     }
 
+    /// Returns an unused path for a directory, which the next start deletes.
+    pub fn new_temporary_path(&self) -> PathBuf {
+        self.incoming_dir.join(format!("t-{:010}", self.next_number.fetch_add(1, Ordering::Relaxed)))
+    }
+
     /// Takes a checkpoint that is not reported to openraft, and that is deleted when the last reference is dropped.
     pub fn create_temporary(
         &self,
@@ -149,7 +154,7 @@ impl Checkpoints {
         families: &[StateColumnFamily],
     ) -> Result<Arc<StoredCheckpoint>, StoreError> {
         let _guard = self.creation_lock.lock();
-        let path = self.incoming_dir.join(format!("t-{:010}", self.next_number.fetch_add(1, Ordering::Relaxed)));
+        let path = self.new_temporary_path();
         fs::create_dir_all(&path).map_err(|error| io_error("make", &path, &error))?;
         let dir = DeletableDir::new(path);
         dir.mark_for_deletion();

@@ -8,10 +8,15 @@ use rocksdb::ErrorKind;
 use std::{
     fs, io,
     path::{Path, PathBuf},
-    sync::OnceLock,
+    sync::{
+        OnceLock,
+        atomic::{AtomicBool, Ordering},
+    },
 };
 
 const DAMAGED_FILE: &str = "DAMAGED";
+/// The end of the marker file of a database that has diverged. Released builds have stored this text, so keep it.
+const DIVERGED_SUFFIX: &str = "had a different result on most other nodes";
 
 /// Whether an error reports corrupt data or a bad sector.
 pub(super) fn is_damage(error: &rocksdb::Error) -> bool {
@@ -22,18 +27,20 @@ pub(super) fn is_damage(error: &rocksdb::Error) -> bool {
 pub(crate) struct DamageMarker {
     path: PathBuf,
     reason: OnceLock<String>,
+    has_diverged: AtomicBool,
 }
 
 impl DamageMarker {
     /// Reads the marker file of the database in `dir`, if there is one.
     pub fn load(dir: &Path) -> Result<Self, StoreError> {
         let path = dir.join(DAMAGED_FILE);
-        let reason = match fs::read(&path) {
+        let reason: OnceLock<String> = match fs::read(&path) {
             Ok(text) => String::from_utf8_lossy(&text).into_owned().into(),
             Err(error) if error.kind() == io::ErrorKind::NotFound => OnceLock::new(),
             Err(error) => return Err(super::io_error("read", &path, &error)),
         };
-        Ok(Self { path, reason })
+        let has_diverged = reason.get().is_some_and(|reason| reason.ends_with(DIVERGED_SUFFIX)).into();
+        Ok(Self { path, reason, has_diverged })
     }
 
     /// Returns the description of the first damage that was found, if any.
@@ -52,6 +59,27 @@ impl DamageMarker {
         });
     }
 
+    /// Whether rows may be wrong although their checksums are valid.
+    pub fn has_diverged(&self) -> bool {
+        self.has_diverged.load(Ordering::SeqCst)
+    }
+
+    /// Records that the entries up to the log index `index` had another result than on most other nodes. In the marker
+    /// file, this replaces any earlier damage.
+    pub fn mark_diverged(&self, index: u64) {
+        if self.has_diverged.swap(true, Ordering::SeqCst) {
+            return;
+        }
+
+        let reason = format!("the entries up to {index} {DIVERGED_SUFFIX}");
+        self.mark_damaged(&reason);
+        if self.reason() != Some(&reason)
+            && let Err(error) = files::replace_atomically(&self.path, reason.as_bytes())
+        {
+            tracing::error!(%error, "cannot record the damage of the index on disk");
+        }
+    }
+
     /// Writes the marker file if [`Self::mark_damaged`] could not.
     pub fn persist(&self) -> io::Result<()> {
         match self.reason() {
@@ -66,5 +94,22 @@ impl DamageMarker {
             self.mark_damaged(error.as_ref());
         }
         store_error(error)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn divergence_is_remembered_even_if_other_damage_came_first() {
+        let dir = tempfile::TempDir::new().expect("a directory");
+        let load = || DamageMarker::load(dir.path()).expect("readable");
+        load().mark_damaged("block checksum mismatch");
+        assert!(!load().has_diverged());
+
+        load().mark_diverged(31);
+        assert!(load().has_diverged());
+        assert_eq!(load().reason(), Some("the entries up to 31 had a different result on most other nodes"));
     }
 }

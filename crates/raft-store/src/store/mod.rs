@@ -26,6 +26,7 @@ mod blob_gc;
 mod damage_marker;
 pub(crate) mod deleted_runs;
 mod engine;
+mod exact_views;
 pub(crate) mod files;
 mod memory;
 mod options;
@@ -39,14 +40,17 @@ mod view;
 pub(crate) use damage_marker::DamageMarker;
 pub use engine::StoreMemoryUsage;
 pub(crate) use engine::{Database, OpenMode, WriteStallPolicy};
+pub(crate) use exact_views::RowPage;
 pub(crate) use overlay::{Overlay, OwnedOverlay};
 pub(crate) use time_copy::PendingTime;
 pub use view::{SharedState, View};
 
 use crate::{
     format_version,
+    limits::CHECKPOINT_VERIFY_STEP_BYTES,
     machine::{StateColumnFamily, StateObserver, StoreError},
     medium::StorageMedium,
+    memory::MemoryDisk,
     resources::ResourceLimits,
     types::{LogId, StoredMembership, position_after},
 };
@@ -83,6 +87,7 @@ pub(crate) struct Store {
     pub mutation_digests: Mutex<crate::mutation_digests::MutationDigests>,
     pub observers: RwLock<Vec<Arc<dyn StateObserver>>>,
     pub pending_time: PendingTime,
+    view_requests: exact_views::ViewRequests,
 }
 
 /// The last log id, the membership and the format version that a database has applied.
@@ -136,6 +141,7 @@ impl Store {
             mutation_digests: Mutex::default(),
             observers: RwLock::default(),
             pending_time: PendingTime::default(),
+            view_requests: Mutex::default(),
             dir,
             families,
             cache_bytes,
@@ -172,6 +178,27 @@ impl Store {
             .map_err(|error| io_error("install a checkpoint in", dir, &error))
     }
 
+    /// Creates an empty database with this store's families in `dir`. It is deleted when it is dropped.
+    pub fn create_temporary_database(&self, dir: PathBuf) -> Result<Database, StoreError> {
+        let medium = match self.medium {
+            StorageMedium::Files => StorageMedium::Files,
+            StorageMedium::Memory(_) => StorageMedium::Memory(MemoryDisk::default()),
+        };
+        let cache_bytes = CHECKPOINT_VERIFY_STEP_BYTES;
+        let database =
+            Database::open(dir, self.families, cache_bytes, self.resources, &medium, OpenMode::CreateIfMissing)?;
+        database.mark_for_deletion();
+        Ok(database)
+    }
+
+    /// Allows compactions, which are disabled in a database that was damaged when it was opened.
+    pub fn enable_compactions(&self) -> Result<(), StoreError> {
+        match &*self.database() {
+            Database::Rocks(rocks) => rocks.enable_compactions(self.families),
+            Database::Memory(_) => Ok(()),
+        }
+    }
+
     /// Returns an immutable view of the current state.
     pub fn view(&self) -> View {
         View::new(&self.database())
@@ -206,6 +233,7 @@ impl Store {
     /// Notifies readers that commands up to `last_applied` are in the database.
     pub fn publish_applied(&self, last_applied: &LogId) {
         self.applied_position.send_replace(position_after(Some(last_applied)));
+        self.send_requested_views();
     }
 
     /// Ensures that everything up to `up_to` survives a power failure.

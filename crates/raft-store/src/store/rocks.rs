@@ -76,7 +76,7 @@ impl RocksDatabase {
         let mut options = options::for_database(resources);
         options.create_if_missing(open_mode == OpenMode::CreateIfMissing);
 
-        let mut all_descriptors = family_descriptors(families, &cache, resources);
+        let mut all_descriptors = family_descriptors(families, &cache, resources, damage_marker.reason().is_some());
         all_descriptors.extend(
             unknown_families(&options, &dir, families)
                 .map_err(|error| damage_marker.record_if_damage(error))?
@@ -108,9 +108,8 @@ impl RocksDatabase {
         let resources = ResourceLimits::default();
         let mut options = options::for_database(resources);
         options.create_missing_column_families(false);
-        let db =
-            DB::open_cf_descriptors_read_only(&options, dir, family_descriptors(families, &cache, resources), false)
-                .map_err(map_error)?;
+        let descriptors = family_descriptors(families, &cache, resources, false);
+        let db = DB::open_cf_descriptors_read_only(&options, dir, descriptors, false).map_err(map_error)?;
         read_applied_state(&db, &map_error)
     }
 
@@ -141,6 +140,20 @@ impl RocksDatabase {
         Checkpoint::new(&self.db)
             .and_then(|checkpoint| checkpoint.create_checkpoint(dir))
             .map_err(|error| self.damage_marker.record_if_damage(error))
+    }
+
+    pub fn enable_compactions(&self, families: &[StateColumnFamily]) -> Result<(), StoreError> {
+        families.iter().try_for_each(|family| {
+            let handle = family_handle(&self.db, family.name)?;
+            self.db.set_options_cf(handle, &[("disable_auto_compactions", "false")]).map_err(store_error)
+        })
+    }
+
+    /// Calls [`BlobGcSwitch::reclaim`] for each family with large values.
+    pub fn reclaim_large_values(&self, bytes_min: u64) -> Result<bool, StoreError> {
+        self.blob_gc_switches
+            .iter()
+            .try_fold(false, |has_freed, switch| Ok(switch.reclaim(&self.db, bytes_min)? || has_freed))
     }
 
     /// Writes the memtables to SST files, and waits until no compaction is due.
@@ -337,11 +350,14 @@ fn family_descriptors(
     families: &[StateColumnFamily],
     cache: &Cache,
     resources: ResourceLimits,
+    disable_compactions: bool,
 ) -> Vec<ColumnFamilyDescriptor> {
     let internal_family =
         ColumnFamilyDescriptor::new(INTERNAL_FAMILY_NAME, options::for_family(false, cache, resources));
     let machine_families = families.iter().map(|family| {
-        ColumnFamilyDescriptor::new(family.name, options::for_family(family.has_large_values, cache, resources))
+        let mut options = options::for_family(family.has_large_values, cache, resources);
+        options.set_disable_auto_compactions(disable_compactions);
+        ColumnFamilyDescriptor::new(family.name, options)
     });
     machine_families.chain([internal_family]).collect()
 }

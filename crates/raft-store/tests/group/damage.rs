@@ -1,12 +1,31 @@
 //! Tests of the detection and repair of corruption in a node's stored state.
 
 use crate::{
-    cluster::{Cluster, KEYS_FAMILY, Node, TIMEOUT, deadline, put_command, read_value},
+    cluster::{Cluster, KEYS_FAMILY, Node, TIMEOUT, append_command, deadline, put_command, read_value},
     guarantees::{is_log_purged, write_key_batches},
 };
+use axum::{
+    body::{Body, to_bytes},
+    extract::Request,
+    middleware::{Next, from_fn},
+    response::Response,
+};
 use bulkhead_model::NodeId;
-use bulkhead_raft_store::StateReader as _;
-use std::{fs, os::unix::fs::FileExt as _, path::Path};
+use bulkhead_raft_store::{StateReader as _, StoreError};
+use futures::{
+    FutureExt as _,
+    future::{join_all, select_all},
+};
+use std::{
+    collections::BTreeMap,
+    fs,
+    os::unix::fs::FileExt as _,
+    path::Path,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+};
 
 const MIB: u64 = 1 << 20;
 
@@ -130,7 +149,7 @@ async fn state_that_does_not_open_is_rebuilt_despite_uncommitted_entries() {
 
     let proposals =
         (0..20).map(|_| cluster.node(leader.0).replica.propose(put_command("other", "uncommitted"), deadline()));
-    assert!(futures::future::join_all(proposals).await.iter().all(Result::is_err));
+    assert!(join_all(proposals).await.iter().all(Result::is_err));
     let stopped = cluster.kill(leader).await;
 
     for follower in followers {
@@ -146,5 +165,155 @@ async fn state_that_does_not_open_is_rebuilt_despite_uncommitted_entries() {
     assert_eq!(read_value(&view, "other").as_deref(), Some("intact"));
     assert_eq!(read_value(&view, "later").as_deref(), Some("committed"));
     drop(view);
+    cluster.stop().await;
+}
+
+/// Returns a group in which every node has flushed three large rows, `row-1` to `row-3`, and many small ones.
+async fn cluster_with_flushed_rows(mut cluster: Cluster) -> Cluster {
+    for id in 1..=3 {
+        cluster.add_node(id).await;
+    }
+    cluster.node(1).replica.form_group(&cluster.members()).await.expect("formed");
+    assert!(cluster.node(1).replica.wait_ready(deadline()).await);
+
+    let commands = expected_rows().into_iter().map(|(key, value)| put_command(&key, &value));
+    for outcome in join_all(commands.map(|command| cluster.node(1).replica.propose(command, deadline()))).await {
+        outcome.expect("written");
+    }
+
+    for node in cluster.nodes() {
+        assert!(node.replica.wait_ready(deadline()).await);
+        node.replica.linearizable_view(deadline()).await.expect("a view");
+        node.replica.flush_state().expect("flushed");
+    }
+    cluster
+}
+
+fn expected_rows() -> BTreeMap<String, String> {
+    let large = (1..=3).map(|number| (format!("row-{number}"), format!("large-{number}.").repeat(2_000)));
+    let small = (100..300).map(|number| (format!("small-{number}"), format!("value-{number}.").repeat(20)));
+    large.chain(small).collect()
+}
+
+fn all_rows(node: &Node) -> Result<BTreeMap<String, String>, StoreError> {
+    let view = node.replica.local_view();
+    let mut cursor = view.cursor(KEYS_FAMILY);
+    cursor.seek(&[])?;
+
+    let mut rows = BTreeMap::new();
+    while let Some((key, value)) = cursor.entry() {
+        rows.insert(String::from_utf8_lossy(key).into_owned(), String::from_utf8_lossy(value).into_owned());
+        cursor.advance()?;
+    }
+    Ok(rows)
+}
+
+fn corrupt_large_row(node: &Node, number: u64) {
+    corrupt_state_files(node.dir.path(), ".blob", format!("large-{number}.").as_bytes());
+}
+
+fn detect_damage_on_all_nodes(cluster: &Cluster) {
+    assert!(cluster.nodes().all(|node| all_rows(node).is_err() && node.replica.damage_reason().is_some()));
+}
+
+async fn next_node_to_restart(cluster: &Cluster) -> NodeId {
+    let requests = cluster.nodes().map(|node| node.replica.wait_for_fatal_error().map(|_| node.member.node).boxed());
+    tokio::time::timeout(TIMEOUT, select_all(requests)).await.expect("a node asks for a restart").0
+}
+
+async fn restart_nodes_until_all_are_intact(cluster: &mut Cluster, expected: &BTreeMap<String, String>) {
+    while cluster.nodes().any(|node| node.replica.damage_reason().is_some()) {
+        let id = next_node_to_restart(cluster).await;
+        restart_when_rebuild_is_needed(cluster, id).await;
+    }
+
+    for node in cluster.nodes() {
+        assert!(node.replica.wait_ready(deadline()).await);
+        node.replica.linearizable_view(deadline()).await.expect("a view");
+        assert!(all_rows(node).expect("intact") == *expected, "node {}", node.member.node);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn rows_that_are_each_intact_on_one_node_are_merged_during_writes() {
+    let mut cluster = cluster_with_flushed_rows(Cluster::empty(MIB)).await;
+    for id in 1..=3 {
+        (1..=3).filter(|number| *number != id).for_each(|number| corrupt_large_row(cluster.node(id), number));
+        corrupt_state_files(cluster.node(id).dir.path(), ".sst", format!("value-{}.", 100 + 50 * id).as_bytes());
+    }
+    detect_damage_on_all_nodes(&cluster);
+
+    // Each counter follows a damaged row, and so comes from another node. If that node were at another log position,
+    // the rebuilt node would miss an append or apply it twice.
+    let counters = ["row-1-counter", "row-2-counter", "row-3-counter"];
+    let writer = &cluster.node(1).replica;
+    let mut restart_request = next_node_to_restart(&cluster).boxed();
+    while (&mut restart_request).now_or_never().is_none() {
+        // An append may fail while leadership is transferred, so the totals are read afterwards.
+        join_all(counters.map(|key| writer.propose(append_command(key, "x"), deadline()))).await;
+    }
+    drop(restart_request);
+
+    let mut expected = expected_rows();
+    writer.propose(put_command("small-100", &expected["small-100"]), deadline()).await.expect("written");
+    let view = writer.linearizable_view(deadline()).await.expect("a view");
+    expected.extend(counters.map(|key| (key.to_owned(), read_value(&view, key).expect("appended"))));
+    drop(view);
+
+    restart_nodes_until_all_are_intact(&mut cluster, &expected).await;
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn node_that_has_rejected_two_damaged_copies_is_rebuilt_from_a_merged_one() {
+    let mut cluster = cluster_with_flushed_rows(Cluster::empty(MIB)).await;
+    (1..=3).for_each(|id| corrupt_large_row(cluster.node(id), id));
+    assert!(all_rows(cluster.node(1)).is_err());
+
+    // The other nodes learn of their damage only because node 1 downloads their states.
+    restart_when_rebuild_is_needed(&mut cluster, NodeId(1)).await;
+    let is_damaged = |id, cluster: &Cluster| cluster.node(id).replica.damage_reason().is_some();
+    cluster.wait_until("the nodes are scrubbed", |cluster| is_damaged(2, cluster) && is_damaged(3, cluster)).await;
+
+    restart_nodes_until_all_are_intact(&mut cluster, &expected_rows()).await;
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn row_that_only_a_diverged_node_can_read_is_neither_copied_nor_left_out() {
+    let refusals = Arc::new(AtomicU64::new(0));
+    let mut cluster = Cluster::empty(MIB);
+    let shared_refusals = Arc::clone(&refusals);
+    cluster.wrap_peer_api = Box::new(move |api| {
+        let refusals = Arc::clone(&shared_refusals);
+        api.layer(from_fn(move |request: Request, next: Next| {
+            let refusals = Arc::clone(&refusals);
+            async move {
+                let (parts, body) = next.run(request).await.into_parts();
+                let body = to_bytes(body, usize::MAX).await.expect("a body");
+                let is_unreadable_row = body.starts_with(b"the state store failed");
+                refusals.fetch_add(u64::from(is_unreadable_row), Ordering::SeqCst);
+                Response::from_parts(parts, Body::from(body))
+            }
+        }))
+    });
+
+    let mut cluster = cluster_with_flushed_rows(cluster).await;
+    let stopped = cluster.kill(NodeId(3)).await;
+    [1, 2].into_iter().for_each(|id| corrupt_large_row(cluster.node(id), 2));
+    detect_damage_on_all_nodes(&cluster);
+
+    let state_dir = stopped.dir.path().join("state");
+    let generation = fs::read_to_string(state_dir.join("CURRENT")).expect("readable");
+    let marker = "the entries up to 31 had a different result on most other nodes";
+    fs::write(state_dir.join(generation).join("DAMAGED"), marker).expect("written");
+    cluster.start_node(stopped).await;
+
+    // A merge fails after nodes 1 and 2 have refused the row, so one round of attempts by all nodes has four refusals.
+    cluster.wait_until("a merge is retried", |_| refusals.load(Ordering::SeqCst) > 4).await;
+    for id in [1, 2] {
+        assert!(cluster.node(id).replica.wait_for_fatal_error().now_or_never().is_none(), "there is no source");
+        assert!(cluster.node(id).replica.local_view().get(KEYS_FAMILY, b"row-2").is_err());
+    }
     cluster.stop().await;
 }

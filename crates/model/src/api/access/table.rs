@@ -72,6 +72,7 @@ pub const RULES: &[Rule] = &[
         "/raft/identity", "/raft/append", "/raft/vote", "/raft/pre-vote", "/raft/snapshot", "/raft/checkpoint",
         "/raft/condition", "/raft/digests", "/raft/state", "/raft/read-index", "/raft/held-vote", "/raft/propose",
         "/raft/pace", "/raft/report", "/raft/transfer-leader", "/raft/request-leases", "/raft/revoke-leases",
+        "/raft/merge",
     ]),
     rule(&[NodePeer], &[OwnNode], Token, &[
         "/chunks/{blob}/{index}", "/chunks/{blob}/{index}/verify", "/chunks/held", "/routes", "/summary",

@@ -2,6 +2,7 @@
 //! follows the runbook for a lost cell.
 
 pub mod faults;
+mod index_rot;
 mod oracle;
 
 use super::{Action, Actor, Feature, Invariant, backup_store::BackupPackFiles, backups, coding, objects};
@@ -89,6 +90,9 @@ impl Feature for Disasters {
         }
 
         check_cell_is_healthy(fleet).await;
+        if !fleet.has_violation.get() && rng.below(3) == 0 {
+            index_rot::damage_every_index_and_check_repair(fleet).await;
+        }
     }
 }
 
