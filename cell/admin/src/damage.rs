@@ -7,7 +7,7 @@ use bulkhead_cell_index::{keys, view::IndexView};
 use bulkhead_cell_limits::moves::LISTED_LOST_CHUNKS_MAX;
 use bulkhead_cell_transfer::damage::{
     chunk_names::{self, ChunkOwner},
-    referencing_objects::{ReferencingObject, ReferencingObjectSearch},
+    referencing_objects::{ChunkUse, ReferencingObject, ReferencingObjectSearch},
 };
 use bulkhead_model::api::control_plane::DamagedObject;
 use bulkhead_transfer::damage::LostChunk;
@@ -47,14 +47,15 @@ async fn list_chunks_with_objects(
 
     let cell = admin.properties.cell.clone();
     let describe_chunks = move |view: &IndexView| {
+        let mut uses = search.advance(view.reader(), &unreadable_chunks.iter().map(|(chunk, _)| *chunk).collect())?;
         let mut sorted_chunks = Vec::new();
         for (chunk, is_unrecoverable) in unreadable_chunks {
             let ref_counts = keys::undo::ref_counts(chunk.blob.into()).get(view.reader())?;
-            sorted_chunks.push((
-                is_unrecoverable,
-                ref_counts.is_some_and(|ref_counts| ref_counts.live_refs == 0),
-                chunk,
-            ));
+            let is_unneeded = uses.get(&chunk) == Some(&ChunkUse::Unneeded);
+            let is_deleted = is_unneeded || ref_counts.is_some_and(|ref_counts| ref_counts.live_refs == 0);
+            // The undo log is not scanned, so any of its references to the blob may need the chunk.
+            let is_unused = is_unneeded && ref_counts.is_none_or(|ref_counts| ref_counts.undo_refs == 0);
+            sorted_chunks.push((is_unrecoverable, is_deleted, is_unused, chunk));
         }
 
         // Sort so that chunks not yet declared unrecoverable come first. The list is truncated, and every chunk must
@@ -62,36 +63,29 @@ async fn list_chunks_with_objects(
         // deleted objects come last.
         sorted_chunks.sort_unstable();
 
-        let mut chunks_with_owner = Vec::new();
-        for (is_unrecoverable, is_deleted, chunk) in sorted_chunks {
-            chunks_with_owner.extend(
-                chunk_names::find_owner(view.reader(), chunk)?
-                    .map(|owner| (chunk, is_unrecoverable, is_deleted, owner)),
-            );
-            if chunks_with_owner.len() == LISTED_LOST_CHUNKS_MAX {
-                break;
-            }
-        }
-
-        let mut objects_by_chunk =
-            search.advance(view.reader(), &chunks_with_owner.iter().map(|(chunk, ..)| *chunk).collect())?;
         let mut entries = Vec::new();
-        for (
-            chunk,
-            is_unrecoverable,
-            is_deleted,
-            ChunkOwner { account, bucket, key, version_id, chunk_name: portable_name },
-        ) in chunks_with_owner
-        {
+        let mut listed_chunks = 0;
+        for (is_unrecoverable, is_deleted, is_unused, chunk) in sorted_chunks {
+            let Some(owner) = chunk_names::find_owner(view.reader(), chunk)? else { continue };
+            let ChunkOwner { account, bucket, key, version_id, chunk_name: portable_name } = owner;
             let to_location = |ReferencingObject { bucket, key, version_id, .. }| (Some(bucket), key, version_id);
-            let locations = objects_by_chunk
-                .remove(&chunk)
-                .map(|referencing_objects| referencing_objects.into_iter().map(to_location).collect());
-            for (bucket, key, version_id) in locations.unwrap_or_else(|| vec![(bucket, key, version_id)]) {
+            let locations = match uses.remove(&chunk) {
+                Some(ChunkUse::Objects(objects)) => objects.into_iter().map(to_location).collect(),
+                Some(ChunkUse::Unneeded) => vec![(bucket, key, None)],
+                None => vec![(bucket, key, version_id)],
+            };
+
+            for (bucket, key, version_id) in locations {
                 let cell = cell.clone();
                 let object =
                     DamagedObject { account_id: account, bucket, key, version_id, cell, is_unrecoverable, is_deleted };
-                entries.push(LostChunk { id: (chunk.blob, chunk.index), object, portable_name: portable_name.clone() });
+                let portable_name = portable_name.clone();
+                entries.push(LostChunk { id: (chunk.blob, chunk.index), object, portable_name, is_unused });
+            }
+
+            listed_chunks += 1;
+            if listed_chunks == LISTED_LOST_CHUNKS_MAX {
+                break;
             }
         }
 

@@ -61,9 +61,10 @@ impl CellAdminClient {
 }
 
 /// Returns the objects of these chunks, without duplicates. An object is unrecoverable if any of its chunks is.
+/// Chunks that nothing needs are left out.
 pub fn damaged_objects(chunks: Vec<LostChunk>) -> Vec<DamagedObject> {
     let mut objects = BTreeMap::new();
-    for LostChunk { object, .. } in chunks {
+    for LostChunk { object, .. } in chunks.into_iter().filter(|chunk| !chunk.is_unused) {
         *objects.entry(DamagedObject { is_unrecoverable: false, ..object.clone() }).or_insert(false) |=
             object.is_unrecoverable;
     }

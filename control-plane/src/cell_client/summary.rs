@@ -36,6 +36,8 @@ pub struct CellReport {
     /// [`CellAdminClient::fetch_report`] leaves both lists empty for its caller to fill in.
     pub damaged_objects: Vec<DamagedObject>,
     pub unavailable_objects: Vec<DamagedObject>,
+    /// Whether the nodes have confirmed that no object needs any of the chunks that they count as lost.
+    pub has_lost_only_unused_chunks: bool,
 }
 
 /// The state of one node. Parts that the node did not report are `None`.
@@ -61,7 +63,7 @@ impl CellReport {
 
     /// Returns whether any node that responded reports chunks of which no node has an intact copy.
     pub fn has_lost_chunks(&self) -> bool {
-        self.nodes.iter().flat_map(|entry| &entry.storage).any(|storage| storage.chunks_without_intact_copy > 0)
+        self.nodes.iter().any(NodeObservation::has_lost_chunks)
     }
 
     /// Returns the node's status, or `None` if the node did not respond.
@@ -97,6 +99,10 @@ impl CellReport {
 }
 
 impl NodeObservation {
+    pub fn has_lost_chunks(&self) -> bool {
+        self.storage.as_ref().is_some_and(|storage| storage.chunks_without_intact_copy > 0)
+    }
+
     fn with_only_status(node: NodeId, status: Result<NodeStatus, CellError>) -> Self {
         Self {
             node,
@@ -160,6 +166,7 @@ impl CellAdminClient {
             nodes: responses,
             damaged_objects: Vec::new(),
             unavailable_objects: Vec::new(),
+            has_lost_only_unused_chunks: false,
         }
     }
 

@@ -26,6 +26,10 @@ pub struct LostChunk {
     /// The name by which the chunk can be found in another cell or a backup, or `None` if it has none.
     #[serde(rename = "name")]
     pub portable_name: Option<PortableChunkName>,
+    /// Nothing needs the chunk, not even the undo log. It remains only because other chunks of its blob are in use, and
+    /// `object` is the deleted one that first stored the blob. The chunk is repaired if possible, but not reported.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_unused: bool,
 }
 
 /// Identifies the stored bytes of a chunk in every cell and backup of its account.

@@ -127,6 +127,27 @@ def assert_restores_keep_intact_blocks(fleet, account, body):
 
 
 @one_cell
+def test_lost_chunk_is_reported_only_while_an_object_needs_it(fleet, account):
+    fleet.run("account", "undo-log", account.id, "--days", 0, "--yes")
+    account.bucket("data")
+    body = account.fill("data", 1, MIB)["k0"]
+    # This object shares the blob, but not its first chunk.
+    s3, tail = account.s3, {"Bucket": "data", "Key": "tail"}
+    tail["UploadId"] = s3.create_multipart_upload(**tail)["UploadId"]
+    part = s3.upload_part_copy(**tail, PartNumber=1, CopySource="data/k0", CopySourceRange="bytes=600000-999999")
+    s3.complete_multipart_upload(
+        **tail, MultipartUpload={"Parts": [{"PartNumber": 1, "ETag": part["CopyPartResult"]["ETag"]}]}
+    )
+    fleet.damage("c1")
+    assert is_unreadable(account, "k0")
+    wait("the report", lambda: damaged(fleet) == [("data", "k0", True)] and "data-unreadable" in problems(fleet))
+
+    s3.delete_object(Bucket="data", Key="k0")
+    wait("the end of the report", lambda: not damaged(fleet) and "data-unreadable" not in problems(fleet))
+    assert read(s3, "data", "tail") == body[600_000:1_000_000]
+
+
+@one_cell
 def test_node_reports_its_damaged_index_and_rebuilds_it(fleet, account):
     account.bucket("data")
     bodies = account.fill("data", 20, 15_000)

@@ -1,7 +1,7 @@
 //! Finds the object versions and upload parts that reference the shared blob to which a lost chunk belongs.
 //!
 //! The index records only which buckets reference a blob, so those buckets are scanned, a few batches of rows per call.
-//! The result is used only for reporting, and repair does not depend on it.
+//! The result decides how a loss is reported. Repair does not depend on it.
 
 use bulkhead_cell_chunks::ChunkId;
 use bulkhead_cell_index::{
@@ -13,7 +13,7 @@ use bulkhead_cell_index::{
     record::{BucketId, Object, Part},
 };
 use bulkhead_cell_limits::moves::{
-    AFFECTED_OBJECT_PAGES_PER_CALL, AFFECTED_OBJECTS_LISTED, PAGE_BYTES_MAX, PAGE_ROWS_MAX,
+    AFFECTED_OBJECT_PAGES_PER_CALL, AFFECTED_OBJECTS_LISTED, LISTED_LOST_CHUNKS_MAX, PAGE_BYTES_MAX, PAGE_ROWS_MAX,
 };
 use bulkhead_cell_ops::{range::chunk_id, version_id};
 use bulkhead_raft_store::{StateReader, StoreError};
@@ -34,6 +34,19 @@ pub struct ReferencingObject {
 }
 
 type ObjectsByChunk = BTreeMap<ChunkId, BTreeSet<ReferencingObject>>;
+/// For each chunk, the number of references to its blob from each bucket.
+type RefCountsByChunk = BTreeMap<ChunkId, BTreeMap<BucketId, u64>>;
+
+/// What is known about the use of a lost chunk.
+#[derive(Debug, PartialEq, Eq)]
+pub enum ChunkUse {
+    /// The objects found so far that contain bytes of the chunk. If there is none yet, one object that references other
+    /// chunks of the same blob.
+    Objects(BTreeSet<ReferencingObject>),
+    /// A complete scan found only objects that use other chunks of the blob, and the blob's reference counts have not
+    /// changed since that scan began.
+    Unneeded,
+}
 
 /// A node's incremental scan for the versions and parts that use lost chunks. It restarts each time that it finishes.
 #[derive(Default)]
@@ -47,11 +60,15 @@ struct ScanState {
     current_results: ObjectsByChunk,
     /// The result of the last complete scan.
     previous_results: ObjectsByChunk,
+    /// The chunks that were searched for, with unchanged reference counts, ever since the current scan began. For any
+    /// other chunk, the scan may have missed an object.
+    covered_by_current: RefCountsByChunk,
+    /// The same, since the last complete scan began.
+    covered_by_previous: RefCountsByChunk,
 }
 
 impl ReferencingObjectSearch {
-    /// Continues the scan, and returns the objects found so far that contain bytes of each lost chunk. If no object
-    /// uses a chunk's bytes, returns one object that references other chunks of the same blob.
+    /// Continues the scan, and returns the use of each lost chunk for whose blob a reference has been found.
     ///
     /// # Errors
     /// Fails if the store cannot be read.
@@ -59,17 +76,20 @@ impl ReferencingObjectSearch {
         &self,
         view: &dyn StateReader,
         lost_chunks: &BTreeSet<ChunkId>,
-    ) -> Result<ObjectsByChunk, StoreError> {
+    ) -> Result<BTreeMap<ChunkId, ChunkUse>, StoreError> {
         let mut buckets = BTreeMap::new();
+        let mut ref_counts = RefCountsByChunk::new();
         for chunk in lost_chunks {
-            let shared_blob = keys::sharing::shared_blob(chunk.blob.into()).get(view)?;
-            for bucket in shared_blob.into_iter().flat_map(|shared_blob| shared_blob.ref_counts_by_bucket.into_keys()) {
+            let Some(shared_blob) = keys::sharing::shared_blob(chunk.blob.into()).get(view)? else { continue };
+            for &bucket in shared_blob.ref_counts_by_bucket.keys() {
                 buckets.extend(keys::buckets::state(bucket).get(view)?.map(|state| (bucket.0, state.name)));
             }
+            ref_counts.insert(*chunk, shared_blob.ref_counts_by_bucket);
         }
 
         let mut state = self.0.lock();
         state.current_results.retain(|chunk, _| lost_chunks.contains(chunk));
+        state.update_coverage(ref_counts);
         state.scan(view, &buckets, lost_chunks)?;
 
         let mut objects_by_chunk = state.previous_results.clone();
@@ -77,17 +97,30 @@ impl ReferencingObjectSearch {
             objects_by_chunk.entry(*chunk).or_default().extend(objects.iter().cloned());
         }
 
-        for objects in objects_by_chunk.values_mut() {
+        let to_use = |(chunk, mut objects): (ChunkId, BTreeSet<ReferencingObject>)| {
+            if state.covered_by_previous.contains_key(&chunk) && objects.iter().all(|object| object.is_unaffected) {
+                return (chunk, ChunkUse::Unneeded);
+            }
+
             let first_object = objects.pop_first();
             objects.retain(|object| !object.is_unaffected);
             objects.extend(first_object);
-        }
-
-        Ok(objects_by_chunk)
+            (chunk, ChunkUse::Objects(objects))
+        };
+        Ok(objects_by_chunk.into_iter().map(to_use).collect())
     }
 }
 
 impl ScanState {
+    fn update_coverage(&mut self, ref_counts: RefCountsByChunk) {
+        for covered in [&mut self.covered_by_current, &mut self.covered_by_previous] {
+            covered.retain(|chunk, earlier_counts| ref_counts.get(chunk) == Some(&*earlier_counts));
+        }
+        if self.position == (0, None) {
+            self.covered_by_current = ref_counts;
+        }
+    }
+
     fn scan(
         &mut self,
         view: &dyn StateReader,
@@ -98,6 +131,7 @@ impl ScanState {
             let (from_bucket_id, after) = std::mem::take(&mut self.position);
             let Some((&id, name)) = buckets.range(from_bucket_id..).next() else {
                 self.previous_results = std::mem::take(&mut self.current_results);
+                self.covered_by_previous = std::mem::take(&mut self.covered_by_current);
                 break;
             };
 
@@ -154,11 +188,127 @@ impl ScanState {
                 key: key.clone(),
                 version_id,
             });
-            if objects.len() > AFFECTED_OBJECTS_LISTED / lost_chunks.len() {
+            if objects.len() > AFFECTED_OBJECTS_LISTED / lost_chunks.len().min(LISTED_LOST_CHUNKS_MAX) {
                 objects.pop_last();
             }
         }
 
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use bulkhead_cell_index::{
+        manifest::Manifest,
+        record::{BlobId, Segment},
+        sharing::SharedBlob,
+    };
+    use bulkhead_index_testing::{MIB, TestIndex, account, etag, upload_id};
+    use bulkhead_model::Timestamp;
+    use bulkhead_raft_store::Mutation;
+
+    /// A blob of three chunks, with more referencing buckets than one call scans. Each uses only the first chunk.
+    struct Fixture {
+        index: TestIndex,
+        blob: BlobId,
+        buckets: Vec<BucketId>,
+        ref_counts: BTreeMap<BucketId, u64>,
+        search: ReferencingObjectSearch,
+    }
+
+    impl Fixture {
+        fn new() -> Self {
+            let mut index = TestIndex::new();
+            let blob = index.new_blob_id();
+            let create_bucket = |number| index.create_bucket(&format!("bucket-{number}"), 1);
+            let buckets: Vec<_> = (0..=AFFECTED_OBJECT_PAGES_PER_CALL).map(create_bucket).collect();
+            let search = ReferencingObjectSearch::default();
+            let mut fixture = Self { index, blob, buckets: buckets.clone(), ref_counts: BTreeMap::new(), search };
+            buckets.into_iter().for_each(|bucket| fixture.add_part(bucket, "other", 0));
+            fixture
+        }
+
+        /// Adds a part that consists of one chunk of the blob.
+        fn add_part(&mut self, bucket: BucketId, key: &str, chunk_index: u64) {
+            let segment = Segment { blob: self.blob, len: 3 * MIB, chunk_bytes: 1 << 20 };
+            let runs = vec![Run { source: Some(0), offset: chunk_index * MIB, len: MIB }];
+            let part = Part {
+                len: MIB,
+                etag: etag(0),
+                modified_at: Timestamp(0),
+                checksum: None,
+                segments: vec![segment],
+                manifest: Some(Box::new(Manifest { piece_counts: vec![0], runs })),
+                origin_blob_ids: Default::default(),
+            };
+
+            *self.ref_counts.entry(bucket).or_default() += 1;
+            let shared_blob = SharedBlob {
+                account: account(1),
+                origin_blob_id: self.blob,
+                len: segment.len,
+                chunk_bytes: segment.chunk_bytes,
+                piece_count: 0,
+                fingerprint_prefixes: Vec::new(),
+                ref_counts_by_bucket: self.ref_counts.clone(),
+            };
+
+            let part_row = parts::row(bucket, key, upload_id(1), 1);
+            let blob_row = keys::sharing::shared_blob(self.blob);
+            self.index.store.write(vec![
+                Mutation::Put { family: part_row.family, key: part_row.key, value: format::encode(&part) },
+                Mutation::Put { family: blob_row.family, key: blob_row.key, value: format::encode(&shared_blob) },
+            ]);
+        }
+
+        /// Continues the search for these lost chunks. Returns the listed keys of each, or `None` if it is unneeded.
+        fn advance(&self, chunk_indexes: &[u32]) -> Vec<Option<Vec<String>>> {
+            let lost_chunks = chunk_indexes.iter().map(|index| chunk_id(self.blob, *index)).collect();
+            let to_keys = |chunk_use| match chunk_use {
+                ChunkUse::Objects(objects) => Some(objects.into_iter().map(|object| object.key).collect()),
+                ChunkUse::Unneeded => None,
+            };
+            self.search.advance(&self.index.store, &lost_chunks).expect("readable").into_values().map(to_keys).collect()
+        }
+    }
+
+    fn listed(key: &str) -> Option<Vec<String>> {
+        Some(vec![key.to_owned()])
+    }
+
+    #[test]
+    fn chunk_is_unneeded_only_after_a_scan_that_searched_for_it_from_start_to_end() {
+        let mut fixture = Fixture::new();
+        fixture.add_part(fixture.buckets[0], "needs-2", 2);
+        assert_eq!(fixture.advance(&[1]), [listed("needs-2")], "the scan is incomplete");
+        assert_eq!(fixture.advance(&[1, 2]), [None, listed("other")], "chunk 2 was lost during the scan");
+        assert_eq!(fixture.advance(&[1, 2]), [None, listed("needs-2")]);
+        assert_eq!(fixture.advance(&[1, 2]), [None, listed("needs-2")]);
+    }
+
+    #[test]
+    fn new_reference_behind_the_scan_keeps_the_chunk_reported() {
+        let mut fixture = Fixture::new();
+        fixture.advance(&[1]);
+        assert_eq!(fixture.advance(&[1]), [None]);
+
+        fixture.advance(&[1]);
+        fixture.add_part(fixture.buckets[0], "needs-1", 1);
+        assert_eq!(fixture.advance(&[1]), [listed("other")]);
+        assert_eq!(fixture.advance(&[1]), [listed("needs-1")]);
+    }
+
+    #[test]
+    fn unreadable_row_does_not_make_a_chunk_unneeded() {
+        let mut fixture = Fixture::new();
+        let row = parts::row(fixture.buckets[AFFECTED_OBJECT_PAGES_PER_CALL], "broken", upload_id(1), 1);
+        fixture.index.store.write(vec![Mutation::Put { family: row.family, key: row.key, value: vec![0xff] }]);
+
+        for _ in 0..2 {
+            assert_eq!(fixture.advance(&[1]), [listed("other")]);
+            assert!(fixture.search.advance(&fixture.index.store, &[chunk_id(fixture.blob, 1)].into()).is_err());
+        }
     }
 }

@@ -41,6 +41,13 @@ pub async fn observe(cx: &Context, id: &CellId, record: &Cell, round: usize) {
         // chunks instead of the affected objects.
         report.damaged_objects = damaged_objects(lost.unwrap_or_default());
         report.unavailable_objects = damaged_objects(unavailable.unwrap_or_default());
+        if report.damaged_objects.is_empty() && report.unavailable_objects.is_empty() {
+            let mut affected_nodes = record.nodes.clone();
+            affected_nodes
+                .retain(|node| report.nodes.iter().any(|entry| entry.node == node.node && entry.has_lost_chunks()));
+            let confirmation = cx.cell_admin.has_lost_only_deleted_objects(id, &affected_nodes).await;
+            report.has_lost_only_unused_chunks = confirmation.unwrap_or(false);
+        }
     }
 
     cx.cell_monitor.store_report(id, report);
@@ -65,6 +72,19 @@ pub fn request_counts(report: &CellReport) -> Vec<RequestCounts> {
     let ready_nodes =
         report.nodes.iter().filter(|node_report| node_report.status.as_ref().is_ok_and(|status| status.ready));
     ready_nodes.flat_map(|node_report| node_report.request_counts.clone()).collect()
+}
+
+/// Returns the nodes' storage reports, in which lost chunks do not count if nothing needs them.
+fn storage_responses(report: &CellReport) -> Vec<NodeStorageResponse> {
+    let mut responses = Vec::new();
+    for node_report in &report.nodes {
+        let mut storage = node_report.storage.clone();
+        if let Some(storage) = storage.as_mut().filter(|_| report.has_lost_only_unused_chunks) {
+            storage.chunks_without_intact_copy = 0;
+        }
+        responses.push(NodeStorageResponse { node: node_report.node, storage: storage.ok_or_else(String::new) });
+    }
+    responses
 }
 
 fn request_failure_problem(id: &CellId, report: &CellReport, is_full: bool) -> Option<DetectedProblem> {
@@ -129,12 +149,7 @@ fn detect_problems(
         all_problems.extend(rules::queue_problems(id, queue_report));
     }
 
-    let storage_responses = report.nodes.iter().map(|node_report| NodeStorageResponse {
-        node: node_report.node,
-        storage: node_report.storage.clone().ok_or_else(String::new),
-    });
-
-    for (node_report, node_disks) in report.nodes.iter().zip(compare_disk_latencies(storage_responses.collect())) {
+    for (node_report, node_disks) in report.nodes.iter().zip(compare_disk_latencies(storage_responses(&report))) {
         let status = node_report.status.as_ref().cloned().map_err(|error| match error {
             CellError::Unreachable { reason, .. } | CellError::OutcomeUnknown { reason, .. } => reason.clone(),
             other => other.to_string(),

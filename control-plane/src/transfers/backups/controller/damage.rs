@@ -370,7 +370,7 @@ mod tests {
             is_deleted: false,
         };
 
-        let lost_chunks = vec![LostChunk { id: (1, 0), object, portable_name: Some(name) }];
+        let lost_chunks = vec![LostChunk { id: (1, 0), object, portable_name: Some(name), is_unused: false }];
         let mut repair = Repair { cx: &fixture.cx, cell_client, lost_chunks, repaired_ids: Vec::new() };
         let mut is_confirmed_missing = async |handler: fn(&Call) -> Bytes| {
             fixture.fake_cell.lock().transfer_handler = Some(handler);

@@ -20,7 +20,7 @@ fn lost_chunk(blob: u128) -> LostChunk {
         is_deleted: false,
     };
 
-    LostChunk { id: (blob, 0), object, portable_name: Some(name) }
+    LostChunk { id: (blob, 0), object, portable_name: Some(name), is_unused: false }
 }
 
 #[tokio::test]
