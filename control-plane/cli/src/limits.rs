@@ -10,6 +10,10 @@ pub const PROGRESS_POLL_INTERVAL: Duration = Duration::from_millis(500);
 pub const REWIND_POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// How long the CLI waits by default for a recovery of the control plane, or for the replacement of one of its nodes.
 pub const CONTROL_PLANE_RECOVERY_WAIT_SECONDS: u64 = 300;
+/// Maximum size of a fleet file, and of each file that it refers to.
+pub const TEXT_FILE_BYTES_MAX: u64 = 64 << 20;
+/// Maximum size of the part of an error message that quotes such a file.
+pub const FILE_ERROR_BYTES_MAX: usize = 2 << 10;
 /// Maximum size of an API response.
 pub const API_RESPONSE_BYTES_MAX: usize = 64 << 20;
 /// How long the CLI waits by default for an operation to finish.

@@ -149,7 +149,7 @@ impl Progress {
         let (done, total) = amount.done_and_total().unwrap_or_default();
         let template = if total.is_some() { BAR_TEMPLATE } else { SPINNER_TEMPLATE };
         bar.set_style(ProgressStyle::with_template(template).expect("both templates are valid"));
-        bar.set_message(message.to_owned());
+        bar.set_message(bulkhead_model::text::escape_line(message));
         bar.set_prefix(self.measure_rate_and_format_stats(amount));
         bar.update(|state| {
             state.set_len(total.unwrap_or(done));

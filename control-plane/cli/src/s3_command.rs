@@ -119,7 +119,7 @@ pub fn print_rows<T: Serialize>(
 
     let result = produce_rows(&mut |row| {
         if !json {
-            return Ok(writeln!(out, "{}", format_row(&row))?);
+            return Ok(writeln!(out, "{}", bulkhead_model::text::escape_lines(&format_row(&row)))?);
         }
         let row = serde_json::to_string(&row).expect("rows always serialize");
         Ok(write!(out, "{}\n  {row}", std::mem::replace(&mut separator, ","))?)

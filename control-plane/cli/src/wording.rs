@@ -3,10 +3,13 @@
 //! Messages suggest commands as `bulkhead health`. Without the options that selected the fleet, such a command could
 //! act on another one, so they are added here. Messages about a single server also lose the names of its parts.
 //! Names and keys that happen to look like such a command or part are kept as they are.
+//!
+//! Control characters are escaped here too, because any message may quote a file or another server.
 
 use crate::{GlobalOptions, connection::DEFAULT_DATA_DIR, help::COMMAND_GROUPS};
 use bulkhead_api::single_server;
 use bulkhead_hosting::{host_dir::HostDir, server_state::ServerState};
+use bulkhead_model::text::escape_lines;
 use serde_json::Value;
 use std::{
     collections::BTreeSet,
@@ -53,8 +56,13 @@ pub(crate) fn keep(name: &str) {
     Wording::current().keep(name);
 }
 
-/// Adapts an error, a warning or a line of the log.
+/// Adapts an error, a warning or a question.
 pub fn message(text: &str) -> String {
+    escape_lines(&encoded_message(text))
+}
+
+/// Adapts JSON or a line of the log, which have their own escapes.
+pub fn encoded_message(text: &str) -> String {
     Wording::current().message(text)
 }
 
@@ -116,7 +124,7 @@ impl Wording {
 
     /// Adapts a command's result, which may list the names and keys of tenants.
     pub(crate) fn listing(&self, text: &str) -> String {
-        self.adapt_between_names(text, single_server::reword_listing)
+        escape_lines(&self.adapt_between_names(text, single_server::reword_listing))
     }
 
     fn keep(&self, name: &str) {
@@ -259,6 +267,12 @@ mod tests {
             wording.message("the cell lacks in the cell.txt and bulkhead user guide; run bulkhead health"),
             "the server lacks in the cell.txt and bulkhead user guide; run bulkhead --data /d health"
         );
+    }
+
+    #[test]
+    fn messages_and_results_cannot_control_the_terminal() {
+        let text = "a\u{1b}[2J\rb\n";
+        assert_eq!([message(text), Wording::default().listing(text)], ["a\\u{1b}[2J\\rb\n"; 2]);
     }
 
     #[test]

@@ -1,5 +1,7 @@
 //! The reasons why a step of an import fails.
 
+use crate::limits;
+use bulkhead_model::text::{escape_line, shorten};
 use bulkhead_s3_client::responses;
 use bulkhead_service::client::ClientError;
 use bytes::Bytes;
@@ -18,7 +20,7 @@ pub enum Error {
     /// `code` is empty if the response has no S3 error document, as for HEAD.
     #[error("{request} failed: {status}{}", format_details(code, message))]
     Rejected { request: String, status: StatusCode, code: String, message: String, is_retryable: bool },
-    #[error("{request} returned an invalid response: {reason}")]
+    #[error("{request} returned an invalid response: {}", quote(reason))]
     InvalidResponse { request: String, reason: String },
 }
 
@@ -68,9 +70,12 @@ impl Error {
     /// Whether the same request may succeed shortly.
     pub fn is_retryable(&self) -> bool {
         match self {
-            Self::Connection { cause, .. } => {
-                !matches!(cause, ClientError::InvalidRequest(_) | ClientError::CertificateRejected(_))
-            }
+            Self::Connection { cause, .. } => !matches!(
+                cause,
+                ClientError::InvalidRequest(_)
+                    | ClientError::CertificateRejected(_)
+                    | ClientError::MalformedResponse(_)
+            ),
             Self::Rejected { is_retryable, .. } => *is_retryable,
             Self::Usage(_) | Self::InvalidResponse { .. } => false,
         }
@@ -78,5 +83,33 @@ impl Error {
 }
 
 fn format_details(code: &str, message: &str) -> String {
-    if code.is_empty() { String::new() } else { format!(" ({code}: {message})") }
+    if code.is_empty() { String::new() } else { format!(" ({}: {})", quote(code), quote(message)) }
+}
+
+/// Makes text from a server one line of limited length, so that it cannot be mistaken for the importer's own output.
+fn quote(text: &str) -> String {
+    escape_line(&shorten(text.into(), limits::QUOTED_BYTES_MAX))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn message_of_a_server_is_one_short_line() {
+        let body =
+            format!("<Error><Code>No</Code><Message>\u{1b}[2J\nCopied.{}</Message></Error>", "x".repeat(100_000));
+        let message = Error::rejected("GET /".into(), &Response::new(body.into())).to_string();
+        assert!(
+            message.contains(r"(No: \u{1b}[2J\nCopied.") && message.len() < 2 * limits::QUOTED_BYTES_MAX,
+            "{message}"
+        );
+    }
+
+    #[tokio::test]
+    async fn oversized_response_is_not_retried() {
+        use bulkhead_service::client::{collect_body, full_body};
+        let cause = collect_body(full_body(Bytes::from_static(b"four")), 3).await.expect_err("too large");
+        assert!(!Error::Connection { request: "GET /".into(), cause }.is_retryable());
+    }
 }

@@ -6,6 +6,8 @@ use std::time::Duration;
 pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 /// The maximum size of a response that is read into memory.
 pub const RESPONSE_BYTES_MAX: usize = 32 << 20;
+/// The size of a server's text in an error message.
+pub const QUOTED_BYTES_MAX: usize = 1 << 10;
 /// How long a failing request is retried. A server can restart within this time.
 pub const RETRY_TIME_MAX: Duration = Duration::from_secs(90);
 /// The same, for a server that has never responded. Its address is probably wrong.

@@ -1,7 +1,7 @@
-//! Formats sizes, durations and counts for display, and removes byte order marks from user-edited files.
+//! Formats sizes, durations, counts and untrusted text for display, and removes byte order marks from edited files.
 
 use bytesize::ByteSize;
-use std::{fmt::Display, time::Duration};
+use std::{borrow::Cow, fmt::Display, time::Duration};
 
 /// A size with a binary unit, such as `10.6 MiB`.
 pub fn format_bytes(bytes: u64) -> String {
@@ -35,6 +35,42 @@ pub fn format_count(number: impl Display, noun: &str) -> String {
         None if noun.ends_with(['s', 'x']) || noun.ends_with("ch") => format!("{number} {noun}es"),
         None => format!("{number} {noun}s"),
     }
+}
+
+/// Escapes all control characters, so that the text can neither span lines nor control a terminal.
+pub fn escape_line(text: &str) -> String {
+    escape_controls_except(text, &[])
+}
+
+/// Like [`escape_line`], but keeps line feeds and tabs.
+pub fn escape_lines(text: &str) -> String {
+    escape_controls_except(text, &['\n', '\t'])
+}
+
+fn escape_controls_except(text: &str, kept: &[char]) -> String {
+    let mut escaped = String::with_capacity(text.len());
+    for character in text.chars() {
+        if character.is_control() && !kept.contains(&character) {
+            escaped.extend(character.escape_default());
+        } else {
+            escaped.push(character);
+        }
+    }
+    escaped
+}
+
+/// Replaces the middle of a text that has more than `bytes_max` bytes with `...`. A message that quotes a long input
+/// thus keeps both its start and the advice at its end.
+pub fn shorten(text: Cow<'_, str>, bytes_max: usize) -> Cow<'_, str> {
+    const ELLIPSIS: &str = "...";
+    if text.len() <= bytes_max {
+        return text;
+    }
+
+    let half = bytes_max.saturating_sub(ELLIPSIS.len()) / 2;
+    let start = &text[..text.floor_char_boundary(half)];
+    let end = &text[text.ceil_char_boundary(text.len() - half)..];
+    [start, ELLIPSIS, end].concat().into()
 }
 
 /// The contents of a file without the UTF-8 byte order mark that some editors add.
@@ -72,6 +108,18 @@ mod tests {
             assert_eq!(without_bom(text), expected);
             assert_eq!(bytes_without_bom(text.as_bytes()), expected.as_bytes());
         }
+    }
+
+    #[test]
+    fn control_characters_are_escaped() {
+        assert_eq!(escape_line("é\n\u{1b}[2J"), "é\\n\\u{1b}[2J");
+        assert_eq!(escape_lines("a\tb\r\n\u{9b}2J"), "a\tb\\r\n\\u{9b}2J");
+    }
+
+    #[test]
+    fn long_text_loses_its_middle() {
+        assert_eq!(shorten("ééééé".into(), 10), "ééééé");
+        assert_eq!(shorten("éééééé".into(), 10), "é...é");
     }
 
     #[test]

@@ -1,13 +1,17 @@
 //! Reads a fleet file and the files that it refers to, and attributes errors to its lines.
 
 use super::schema::{FleetFile, Reference};
-use crate::CliError;
-use bulkhead_model::text::without_bom;
+use crate::{
+    CliError,
+    limits::{FILE_ERROR_BYTES_MAX, TEXT_FILE_BYTES_MAX},
+};
+use bulkhead_model::text::{escape_line, format_bytes, shorten, without_bom};
 use std::{
     collections::BTreeMap,
     env,
     fmt::Display,
-    fs, io,
+    fs,
+    io::{self, Read as _},
     path::{Path, PathBuf},
 };
 use toml::de::{DeTable, DeValue};
@@ -28,7 +32,7 @@ impl Source {
         // The parser's own format quotes the line, which may contain a secret.
         let file = toml::from_str::<FleetFile>(&source.text).map_err(|error| {
             let offset = error.span().map_or(0, |span| span.start);
-            CliError::Failed(format!("{}: {}", source.format_position(offset), error.message()))
+            CliError::Failed(format!("{}: {}", source.format_position(offset), quote(error.message())))
         })?;
 
         if let Ok(table) = DeTable::parse(&source.text) {
@@ -70,7 +74,7 @@ impl Source {
     }
 
     pub fn error(&self, keys: &[&str], reason: impl Display) -> CliError {
-        CliError::Failed(format!("{}: {}: {reason}", self.position(keys), keys.join(".")))
+        CliError::Failed(format!("{}: {}: {reason}", self.position(keys), quote(&keys.join("."))))
     }
 
     /// Resolves a path that is relative to the fleet file.
@@ -104,7 +108,19 @@ pub fn child<'a>(keys: &[&'a str], more_keys: &[&'a str]) -> Vec<&'a str> {
 
 /// Reads a text file without its byte order mark, and with Unix line endings.
 pub fn read_text(path: &Path) -> io::Result<String> {
-    Ok(without_bom(&fs::read_to_string(path)?).replace("\r\n", "\n"))
+    let mut bytes = Vec::new();
+    fs::File::open(path)?.take(TEXT_FILE_BYTES_MAX + 1).read_to_end(&mut bytes)?;
+    if bytes.len() as u64 > TEXT_FILE_BYTES_MAX {
+        let reason =
+            format!("it is larger than {}; check that it is the right file", format_bytes(TEXT_FILE_BYTES_MAX));
+        return Err(io::Error::new(io::ErrorKind::FileTooLarge, reason));
+    }
+    Ok(without_bom(&io::read_to_string(&bytes[..])?).replace("\r\n", "\n"))
+}
+
+/// Makes text from the file one line of limited length.
+fn quote(text: &str) -> String {
+    escape_line(&shorten(text.into(), FILE_ERROR_BYTES_MAX))
 }
 
 fn describe_read_error(path: &Path, error: &io::Error) -> String {
@@ -130,5 +146,23 @@ fn collect_offsets(value: &DeValue<'_>, path: &[String], offsets: &mut BTreeMap<
         path.push(key);
         collect_offsets(item, &path, offsets);
         offsets.insert(path, offset);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn endless_file_is_refused() {
+        assert_eq!(read_text(Path::new("/dev/zero")).map_err(|error| error.kind()), Err(io::ErrorKind::FileTooLarge));
+    }
+
+    #[test]
+    fn unknown_field_is_quoted_on_one_line() {
+        let file = tempfile::NamedTempFile::new().expect("a file");
+        fs::write(&file, r#""a\u001b[2J\nApplied." = 1"#).expect("writable");
+        let message = Source::read(file.path()).err().expect("an unknown field").to_string();
+        assert!(message.contains(r"a\u{1b}[2J\nApplied."), "{message}");
     }
 }

@@ -3,7 +3,7 @@
 use super::{
     AcceptedLosses, DestinationOptions, ImportOptions,
     destination::Target,
-    display::{Display, escape},
+    display::Display,
     keys::AccountKeys,
     plan,
     summary::{Summary, format_expirations, has_failed},
@@ -18,7 +18,7 @@ use bulkhead_import::{
     pass::{Import, PassReport, Step},
     selection::SourceKind,
 };
-use bulkhead_model::text::{format_bytes, format_count};
+use bulkhead_model::text::{escape_line, format_bytes, format_count};
 use bulkhead_service::{Env, shutdown::wait_for_signal};
 use futures::{FutureExt as _, future::LocalBoxFuture};
 use std::{collections::BTreeSet, sync::Arc};
@@ -331,7 +331,7 @@ impl Session {
 
         for target in report.targets_without_receiver.iter().filter(|name| !accepted.accept_no_receiver.contains(name))
         {
-            let target = escape(target);
+            let target = escape_line(target);
             reasons.push(format!(
                 "the events for {target} have no confirmed receiver; see the warning above. If an application reads \
                  them from a queue, or they are not needed, add --accept-no-receiver {target}."

@@ -7,7 +7,7 @@ use crate::{
     prompt::TypedConfirmation,
 };
 use bulkhead_import::{Finding, FindingKind, objects, pass::Step};
-use bulkhead_model::text::format_count;
+use bulkhead_model::text::{escape_line, escape_lines, format_count};
 use futures::channel::oneshot;
 use std::{
     collections::BTreeMap,
@@ -37,8 +37,8 @@ impl Display {
     pub fn add_finding(&self, finding: &Finding) {
         let kind = kind_name(finding.kind);
         if !self.json {
-            let message = crate::wording::Wording::current().listing(&escape(&finding.message));
-            return self.print(&format!("{kind}: {}: {message}\n", escape(&finding.subject)));
+            let message = crate::wording::Wording::current().listing(&escape_line(&finding.message));
+            return self.print(&format!("{kind}: {}: {message}\n", escape_line(&finding.subject)));
         }
 
         let mut state = self.state();
@@ -54,6 +54,7 @@ impl Display {
 
     /// Prints text above the bar: on standard output, unless that is reserved for JSON.
     pub fn print(&self, text: &str) {
+        let text = escape_lines(text);
         let print = || {
             // A closed pipe must not stop an import halfway. Other errors recur when the summary is printed.
             let _ = if self.json {
@@ -131,23 +132,9 @@ fn kind_name(kind: FindingKind) -> &'static str {
     }
 }
 
-/// Escapes control characters, so that a key from the source can neither span lines nor control the terminal.
-pub fn escape(text: &str) -> String {
-    let mut escaped = String::with_capacity(text.len());
-    for character in text.chars() {
-        if character.is_control() { escaped.extend(character.escape_default()) } else { escaped.push(character) }
-    }
-    escaped
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn control_characters_are_escaped() {
-        assert_eq!(escape("é\n\u{1b}[2J"), "é\\n\\u{1b}[2J");
-    }
 
     #[test]
     fn many_findings_of_one_kind_do_not_hide_another_kind() {

@@ -1,6 +1,5 @@
 //! The result of an import command: its text, its JSON and its exit status.
 
-use super::display::escape;
 use crate::{Output, output::render_table};
 use bulkhead_import::{
     Finding, FindingCounts,
@@ -10,7 +9,7 @@ use bulkhead_import::{
 };
 use bulkhead_model::{
     AccountId,
-    text::{format_bytes, format_count},
+    text::{escape_line, format_bytes, format_count},
 };
 use serde::Serialize;
 use std::collections::BTreeMap;
@@ -92,7 +91,7 @@ impl Summary {
             let amounts = [versions.to_string(), delete_markers.to_string(), format_bytes(bytes)];
             let [versions, delete_markers, size] = amounts.map(|amount| if is_listed { amount } else { "-".into() });
             let changes = if self.shows_changes { format_changes(bucket.totals) } else { String::new() };
-            [escape(&bucket.name), state_name(bucket.state).into(), versions, delete_markers, size, changes]
+            [escape_line(&bucket.name), state_name(bucket.state).into(), versions, delete_markers, size, changes]
         };
         let changes_heading = if self.shows_changes { "changes" } else { "" };
         let headings = ["bucket", "state", "versions", "delete markers", "size", changes_heading];
@@ -171,12 +170,12 @@ pub fn format_expirations(expirations: &Expirations) -> String {
         for (id, rule) in rules {
             rows.push([
                 bucket.clone(),
-                escape(id),
+                escape_line(id),
                 rule.current_objects.to_string(),
                 rule.noncurrent_versions.to_string(),
                 rule.delete_markers.to_string(),
                 format_bytes(rule.bytes),
-                escape(&rule.example_keys.join(", ")),
+                escape_line(&rule.example_keys.join(", ")),
             ]);
         }
     }

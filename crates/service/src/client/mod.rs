@@ -231,7 +231,8 @@ impl Client {
 /// Reads a whole body of at most `bytes_max` bytes.
 ///
 /// # Errors
-/// Returns [`ClientError::ConnectionLost`] if the body is larger, or if the connection closes before its end.
+/// Returns [`ClientError::MalformedResponse`] if the body is larger, and [`ClientError::ConnectionLost`] if the
+/// connection closes before its end.
 pub async fn collect_body(mut body: Body, bytes_max: usize) -> Result<Bytes, ClientError> {
     let size_hint = hyper::body::Body::size_hint(&body).lower().min(limits::RESPONSE_PREALLOCATION_BYTES_MAX);
     let mut buffer = BytesMut::with_capacity(bytes_max.min(size_hint as usize));
@@ -240,7 +241,7 @@ pub async fn collect_body(mut body: Body, bytes_max: usize) -> Result<Bytes, Cli
         // Trailers are ignored.
         let Ok(data) = frame.into_data() else { continue };
         if buffer.len() + data.len() > bytes_max {
-            return Err(ClientError::ConnectionLost(format!("the response has more than {bytes_max} bytes")));
+            return Err(ClientError::MalformedResponse(format!("it has more than {bytes_max} bytes")));
         }
         buffer.extend_from_slice(&data);
     }
