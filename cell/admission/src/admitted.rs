@@ -4,7 +4,7 @@
 use super::admission::{AdmissionError, AdmissionGate, AdmissionPermit, AdmissionRequest};
 use super::cost::Cost;
 use super::queue::Priority;
-use bulkhead_cell_limits::{EARLY_STAGE_UNITS_MAX, RELEASE_UNITS_AFTER, STAGE_WAIT_MAX};
+use bulkhead_cell_limits::{EARLY_STAGE_UNITS_MAX, RELEASE_UNITS_AFTER, STAGE_WAIT_MAX, STEPS_PER_UNIT};
 use parking_lot::Mutex;
 use std::{
     pin::pin,
@@ -21,6 +21,8 @@ pub struct AdmittedRequest {
     request: AdmissionRequest,
     /// The total units of all stages so far.
     total_stage_units: AtomicU64,
+    /// The total of [`Self::charge_steps`].
+    steps: AtomicU64,
     state: Mutex<ExecutionState>,
 }
 
@@ -39,7 +41,25 @@ impl AdmittedRequest {
     pub async fn admit(gate: &AdmissionGate, request: AdmissionRequest) -> Result<Arc<Self>, AdmissionError> {
         let permit = gate.admit(request).await?;
         let state = Mutex::new(ExecutionState { permit: Some(permit), timing: Some((gate.now(), request.cost)) });
-        Ok(Arc::new(Self { gate: gate.clone(), request, total_stage_units: AtomicU64::new(0), state }))
+        Ok(Arc::new(Self {
+            gate: gate.clone(),
+            request,
+            total_stage_units: AtomicU64::new(0),
+            steps: AtomicU64::new(0),
+            state,
+        }))
+    }
+
+    /// Charges the account for work that the request has done, in steps of about a nanosecond. Only whole units are
+    /// charged, so an ordinary request pays nothing more.
+    pub fn charge_steps(&self, steps: u64) {
+        let previous_steps = self.steps.fetch_add(steps, Ordering::Relaxed);
+        self.gate.charge(self.request.account, (previous_steps % STEPS_PER_UNIT + steps) / STEPS_PER_UNIT);
+    }
+
+    /// The units that [`Self::charge_steps`] has charged so far.
+    pub fn units_for_steps(&self) -> u64 {
+        self.steps.load(Ordering::Relaxed) / STEPS_PER_UNIT
     }
 
     /// Waits for a request body (such as an XML document) that must be read before any of the request's work can start.

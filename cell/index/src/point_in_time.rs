@@ -173,7 +173,7 @@ impl<'w> ComparisonCursor<'w> {
 }
 
 /// A view of the index in which one bucket has the objects that it had at an earlier time. Cursors over objects see no
-/// other bucket.
+/// other bucket. They stop with an empty value at each key that had no object then, so that no step is long.
 pub struct PointInTimeView<'p> {
     pub view: &'p dyn StateReader,
     pub bucket: &'p PointInTimeBucket,
@@ -235,13 +235,11 @@ impl Cursor for PastObjectCursor<'_> {
         self.entry.as_ref().map(|(key, value)| (&key[..], &value[..]))
     }
 
-    /// Advances to the next key that had an object at the past time.
     fn advance(&mut self) -> Result<(), StoreError> {
         self.entry = None;
-        while self.entry.is_none()
-            && let Some(KeyComparison { key, past_value, .. }) = self.comparisons.next_comparison()?
-        {
-            self.entry = self.past_view.bucket.id.map(|id| objects::key_prefix(id, key.as_bytes())).zip(past_value);
+        if let Some(KeyComparison { key, past_value, .. }) = self.comparisons.next_comparison()? {
+            let row_key = self.past_view.bucket.id.map(|id| objects::key_prefix(id, key.as_bytes()));
+            self.entry = row_key.map(|row_key| (row_key, past_value.unwrap_or_default()));
         }
         Ok(())
     }

@@ -3,7 +3,7 @@
 //! Work is measured in units: one unit is the cost of a 4 KiB GET. A stage is a step of a request that is admitted
 //! separately, such as a chunk write.
 
-use super::{CHUNK_BYTES_MAX, CHUNK_FILL_TIMEOUT, READ_SLICE_BYTES};
+use super::READ_SLICE_BYTES;
 use bulkhead_raft_store::limits::{STATUS_REPORT_INTERVAL, STATUS_REPORT_TIMEOUT};
 use std::time::Duration;
 
@@ -28,6 +28,20 @@ pub const KEYS_LISTED_PER_UNIT: u64 = 20;
 pub const KEYS_DELETED_PER_UNIT: u64 = 2;
 /// The number of parts in a CompleteMultipartUpload that cost one unit. Each part reads one row and deletes one.
 pub const PARTS_COMPLETED_PER_UNIT: u64 = 4;
+/// Work whose amount is known only afterwards is counted in steps of about a nanosecond. This many cost one unit.
+pub const STEPS_PER_UNIT: u64 = 100_000;
+/// The steps of parsing one byte of a document.
+pub const STEPS_PER_DOCUMENT_BYTE: u64 = 10;
+/// The steps for each byte of a new bucket policy, which every replica compares with the previous policy.
+pub const STEPS_PER_NEW_POLICY_BYTE: u64 = 500;
+/// The steps of reading and testing a lifecycle rule, a CORS rule, or one tag, origin or header in such a rule.
+pub const STEPS_PER_RULE_ITEM: u64 = 100;
+/// The steps of comparing one requested header with one that a CORS rule allows.
+pub const STEPS_PER_CORS_COMPARISON: u64 = 10;
+/// A new request pays this fraction of the units that its account owes for such work.
+pub const DEBT_INSTALMENTS: u64 = 16;
+/// If more accounts owe units, the smaller debts are cancelled.
+pub const INDEBTED_ACCOUNTS_MAX: usize = 4_096;
 /// The assumed size of each key's entry in a DeleteObjects document. It is used to estimate the number of keys before
 /// the document is read.
 pub const DOCUMENT_BYTES_PER_DELETED_KEY: u64 = 64;
@@ -36,11 +50,13 @@ pub const DOCUMENT_BYTES_PER_PART: u64 = 100;
 /// The maximum number of units of the concurrency limit that one stage holds, which equals the cost of writing 480 KiB.
 /// Larger stages, such as a chunk of 4 MiB, are capped at this, so that other work still fits under the smallest limit.
 pub const STAGE_UNITS_MAX: u64 = 15;
-/// The maximum number of new requests that wait for admission. Stages of requests that have already started have a
-/// separate limit of the same size.
+/// The maximum number of new requests that wait for admission.
 pub const QUEUED_REQUESTS_MAX: usize = 2_048;
-/// The maximum number of waiting new requests of one account. It may have twice as many waiting stages.
+/// The maximum number of waiting new requests of one account.
 pub const ACCOUNT_QUEUED_REQUESTS_MAX: usize = QUEUED_REQUESTS_MAX / 4;
+/// The maximum number of waiting stages, of which one account may have half. Rejecting a stage cuts off a running
+/// transfer, so there is room for a stage of each transfer that an account can have.
+pub const QUEUED_STAGES_MAX: usize = 16_384;
 /// The scheduling weight of an account that has no service plan. Twice the weight gives twice the share.
 pub const DEFAULT_SCHEDULING_WEIGHT: u32 = 100;
 /// The initial concurrency limit of a node, in units. It then adapts between [`CONCURRENCY_LIMIT_MIN`] and
@@ -150,9 +166,8 @@ pub const RATE_LIMIT_BURST: Duration = Duration::from_secs(1);
 /// A large body is read no faster than its account's limit in bytes per second. This many bytes of each body are
 /// exempt.
 pub const UNTHROTTLED_BODY_BYTES: u64 = 256 << 10;
-/// The minimum rate at which a body is read, in bytes per second. At this rate a chunk fills before its timeout.
+/// The minimum rate at which a body is read, in bytes per second.
 pub const THROTTLED_BYTES_PER_SECOND_MIN: u64 = 2 << 20;
-const _: () = assert!(THROTTLED_BYTES_PER_SECOND_MIN * CHUNK_FILL_TIMEOUT.as_secs() > CHUNK_BYTES_MAX as u64);
 /// The shortest pause between two reads of a rate-limited body. Shorter pauses are skipped, because they are not worth
 /// a timer.
 pub const THROTTLE_DELAY_MIN: Duration = Duration::from_millis(5);

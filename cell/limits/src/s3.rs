@@ -93,6 +93,8 @@ pub const SESSION_TOKEN_CHARACTERS_MAX: usize = 6_144;
 pub const ROUTING_RULES_MAX: usize = 50;
 /// CORS rules of a bucket, as in S3.
 pub const CORS_RULES_MAX: usize = 100;
+/// Headers that a preflight request can ask for. The request that follows could not have more.
+pub const CORS_REQUESTED_HEADERS_MAX: usize = 100;
 /// Size of a document of CORS rules, as in S3.
 pub const CORS_BYTES_MAX: usize = 64 * 1024;
 /// Size of a document of lifecycle rules. The parsed rules fit in one Raft entry.
@@ -107,17 +109,34 @@ pub const NEWER_NONCURRENT_VERSIONS_MAX: u32 = 100;
 pub const CHUNKS_IN_FLIGHT_MAX: usize = 3;
 /// Timeout for writing or reading a chunk.
 pub const CHUNK_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long a request body waits for memory before the client is told to slow down. This is less than the 3 s
-/// (`CONTINUE_TIMEOUT`) after which the router gives up on a node that does not ask for the body, so that this node
-/// responds first.
+/// The part of the memory for bodies that is for request bodies is the total divided by this number. Responses get
+/// more, because they cannot wait in the spool.
+pub const REQUEST_MEMORY_DIVISOR: u64 = 3;
+/// How long a request body waits for memory. An upload then continues in the spool, and the sender of a document is
+/// told to slow down. This is less than the 3 s (`CONTINUE_TIMEOUT`) after which the router gives up on a node that
+/// does not ask for the body, so that this node responds first.
 pub const REQUEST_MEMORY_WAIT_MAX: Duration = Duration::from_secs(2);
-/// How long a slice of a response body waits for memory. This is longer, because a response that has already started
-/// would be cut off.
+/// How long a running transfer waits for memory, such as for a chunk that is complete in the spool. No client can hold
+/// the memory of a request for this long, and a router gives up only after a minute without progress.
+pub const RUNNING_TRANSFER_MEMORY_WAIT_MAX: Duration = Duration::from_secs(45);
+const _: () = assert!(RUNNING_TRANSFER_MEMORY_WAIT_MAX.as_secs() > DOCUMENT_TIMEOUT.as_secs());
+/// How long a response waits for the memory with which it starts.
 pub const RESPONSE_MEMORY_WAIT_MAX: Duration = Duration::from_secs(5);
 /// The part of a memory budget that is reserved for small bodies is the budget divided by this number.
 pub const SMALL_BODY_RESERVE_DIVISOR: u64 = 8;
-/// How long a client may take to fill one chunk while other requests wait for memory. If none wait, it may take longer.
-pub const CHUNK_FILL_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a client may take to fill one chunk in memory while other requests wait for memory. The chunk then moves to
+/// the spool. If none wait, it may take longer.
+pub const CHUNK_FILL_TIMEOUT: Duration = Duration::from_millis(250);
+/// An upload that takes longer than this to fill a chunk in the spool does not wait for memory for its next chunk.
+pub const SLOW_CHUNK_FILL_TIME: Duration = Duration::from_secs(1);
+/// An upload in the spool collects this many bytes before it writes them.
+pub const SPOOL_WRITE_BYTES_MIN: usize = 16 << 10;
+/// Concurrent reads and writes of the spool. Each takes a thread and a file descriptor.
+pub const SPOOL_OPERATIONS_MAX: usize = 8;
+/// The part of a budget that must stay free after a client gets more than the minimum: a client that is not known to be
+/// fast, and one that is. Clients that stall therefore cannot use up the budget.
+pub const FREE_PERCENT_AFTER_ANY_CLIENT: usize = 75;
+pub const FREE_PERCENT_AFTER_FAST_CLIENT: usize = 25;
 /// The largest buffer that is hashed on an async thread: about 100 µs of MD5.
 pub const ASYNC_THREAD_HASH_BYTES_MAX: usize = 64 << 10;
 /// Bytes that a thread hashes before it yields to others: about 400 µs.
@@ -127,6 +146,19 @@ pub const HASH_STEP_BYTES: usize = 256 << 10;
 pub const CORES_PER_MD5_THREAD: usize = 2;
 /// The size of a slice: the number of bytes of an object that one read returns.
 pub const READ_SLICE_BYTES: u32 = 1 << 20;
+/// The size of a slice for a slow client, and the memory that a download keeps from its start to its end. It is one
+/// block, the least that can be verified or decrypted.
+pub const SMALL_SLICE_BYTES: u32 = 64 << 10;
+/// A client takes a slice promptly if it needs no longer than this delay and the time at this rate.
+pub const PROMPT_DELAY_MAX: Duration = Duration::from_millis(100);
+pub const PROMPT_BYTES_PER_SECOND_MIN: u32 = 1 << 20;
+/// Slices grow to the bytes that the client has taken promptly, divided by this number.
+pub const SLICE_GROWTH_DIVISOR: u32 = 4;
+/// Slices are read ahead once the client has taken this many bytes promptly. The buffers of a client that reads nothing
+/// take less.
+pub const READ_AHEAD_AFTER_BYTES: u32 = 512 << 10;
+/// How long a download waits for its previous small slice to be sent before it asks the budget for more memory.
+pub const PREVIOUS_SLICE_WAIT_MAX: Duration = Duration::from_secs(10);
 /// The longest range in the page cache that is read directly on the async runtime: 128 KiB of an object, with its
 /// authentication tags.
 pub const CACHED_READ_BYTES_MAX: usize = 129 << 10;
@@ -173,5 +205,7 @@ pub const DISCARDED_BODY_BYTES_MAX: u64 = 64 << 10;
 /// Timeout for discarding the body of a rejected request.
 pub const DISCARD_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// Size of an error message, which may quote a part of the request.
+pub const ERROR_MESSAGE_BYTES_MAX: usize = 4 << 10;
 /// Length of the explanation of a denial. A statement's `Sid` can be too long for a header.
 pub const DENIAL_REASON_BYTES_MAX: usize = 1_024;

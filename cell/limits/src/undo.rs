@@ -1,7 +1,6 @@
 //! Bounds of undo logs, which keep the previous values of recently changed data, and of rewinds, which use them to
 //! return an account to an earlier time.
 
-use super::{EPOCH_ROTATION_INTERVAL, GARBAGE_ROW_RETENTION};
 use bulkhead_model::names::KEY_BYTES_MAX;
 use std::time::Duration;
 
@@ -28,12 +27,6 @@ pub const UNDO_LOG_PAGE_BYTES_MAX: usize = 2 * super::moves::PAGE_BYTES_MAX;
 /// The maximum number of commands that one call from a transfer worker executes to delete leftover undo records from a
 /// copy of an account.
 pub const CLEAR_COMMANDS_PER_CALL: usize = 16;
-/// When disks are full, the undo logs release the extent size divided by this number in addition to the shortage,
-/// because compaction ignores an extent with little garbage.
-pub const SHORTAGE_MARGIN_DIVISOR: u64 = 3;
-/// Time after the grace period for the upload epochs of released blobs to close, and for garbage collection and
-/// compaction to run.
-pub const RECLAIM_DELAY_AFTER_GRACE: Duration = EPOCH_ROTATION_INTERVAL.saturating_add(GARBAGE_ROW_RETENTION);
 
 /// Keys and prefixes of one bucket that can be erased during the period that the undo log covers.
 pub const ERASURES_PER_BUCKET_MAX: usize = 200;
@@ -70,3 +63,5 @@ pub const REWIND_PAGE_IDENTITIES_MAX: usize = 2_000;
 pub const PAUSED_RULES_LISTED_MAX: usize = 3;
 /// Failures whose reasons a rewind keeps.
 pub const REWIND_FAILURE_REASONS_MAX: usize = 20;
+/// The keys that had no object at the time which a listing of the past skips in one stage of admission control.
+pub const SKIPPED_KEYS_PER_STAGE_MAX: u64 = 2_000;

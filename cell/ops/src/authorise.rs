@@ -18,7 +18,7 @@ use bulkhead_cell_index::{
     version::{ClientVersionId, VersionAttributes},
     view::IndexView,
 };
-use bulkhead_model::AccountId;
+use bulkhead_model::{AccountId, names::KEY_BYTES_MAX};
 use bulkhead_policy::{Decision, DecisionReason, Key, Policies, Policy, StatementRef, decide, may_assume_role};
 use bulkhead_raft_store::StateReader;
 use bulkhead_s3::Call;
@@ -26,6 +26,11 @@ use condition_values::{
     RequestValues, ResourceAttributes, encryption_of_upload, object_tags, selected_version, with_bucket_tags,
 };
 use std::sync::Arc;
+
+const _: () = assert!(
+    "arn:aws:s3:::/".len() + 63 + KEY_BYTES_MAX <= bulkhead_policy::limits::RESOURCE_BYTES_MAX
+        && bulkhead_service::limits::REQUEST_HEAD_BYTES_MAX <= bulkhead_policy::limits::REQUEST_VALUE_BYTES_MAX
+);
 
 /// The bucket or object on which a call is made.
 #[derive(Debug, Clone, Copy)]
@@ -221,6 +226,12 @@ pub fn evaluate<R: StateReader>(
         return Ok(AccessVerdict::DeniedAsPrivateBucket);
     }
 
+    // The bound on the work of policies assumes a valid key.
+    if let Some(len) = resource.key.map(str::len).filter(|len| *len > KEY_BYTES_MAX) {
+        return Err(OpError::KeyTooLong { len, max: KEY_BYTES_MAX });
+    }
+
+    caller.charge_steps(access.policy.as_ref().map_or(0, |text| text.len() as u64));
     let policy =
         access.policy.as_deref().map(|text| caller.requester.policy_cache.bucket_policy(text, resource.bucket));
     let policy = policy.transpose()?;

@@ -24,6 +24,8 @@ pub struct CallerPolicies {
     pub policy_sources: Arc<[PolicySource]>,
     /// Whether denials come with an [explanation](super::denial).
     pub wants_denial_explanations: bool,
+    /// The request that pays for evaluating the policies, even in steps that are not admitted separately.
+    pub payer: Option<Arc<AdmittedRequest>>,
 }
 
 /// An access key that no credentials obtained with it may outlive.
@@ -100,6 +102,10 @@ impl ConditionValueSource for AuthorizationContext {
 
     fn is_unknown(&self, key: &Key) -> bool {
         self.caller_policies.attributes.is_unknown(key) || self.condition_values.is_unknown(key)
+    }
+
+    fn record_steps(&self, steps: u64) {
+        self.caller_policies.payer.iter().for_each(|payer| payer.charge_steps(steps));
     }
 }
 
@@ -217,6 +223,22 @@ impl Caller {
             Some(admitted) => Ok(Some(admitted.admit_stage(cost).await?)),
             None => Ok(None),
         }
+    }
+
+    /// Charges the account for work that the call has done, in steps of about a nanosecond.
+    pub fn charge_steps(&self, steps: u64) {
+        self.requester.record_steps(steps);
+    }
+
+    /// Runs `work`, which is one item of a long loop. Lets other tasks run afterwards if it was charged a unit.
+    pub(super) async fn yield_if_charged<T>(&self, work: impl FnOnce() -> T) -> T {
+        let charged_units = || self.requester.caller_policies.payer.as_ref().map(|payer| payer.units_for_steps());
+        let previous_units = charged_units();
+        let output = work();
+        if charged_units() != previous_units {
+            tokio::task::yield_now().await;
+        }
+        output
     }
 
     /// Stops counting the call against the concurrency limit until its next stage is admitted.

@@ -121,8 +121,14 @@ pub async fn run(node: &NodeContext, caller: &Caller, request: Request) -> Resul
             let filter_input = FilterInput { key: &request.key, len, tags: &checked_parts.tags };
             let view = node.index.local_view();
             let now = node.env.clock.wall_time();
-            let expiry =
-                LifecycleExpiry::for_object(&view, &target.bucket, &filter_input, now, node.day_length.day_length())?;
+            let expiry = LifecycleExpiry::for_object(
+                &view,
+                caller,
+                &target.bucket,
+                &filter_input,
+                now,
+                node.day_length.day_length(),
+            )?;
             let encryption = ResponseEncryption::from_stored(node, target.bucket.owner, encryption.as_ref());
             Ok(Response { etag, len, checksum, version, expiry, encryption })
         }

@@ -4,7 +4,7 @@ use super::{
     Caller, NodeContext, OpError, bucket, checksum,
     context::unexpected_response_error,
     data_keys::{self, RequestedEncryption, ResponseEncryption},
-    read::LifecycleExpiry,
+    read::{LifecycleExpiry, load_lifecycle},
     retention, validate,
 };
 use bulkhead_cell_index::{
@@ -71,11 +71,7 @@ pub async fn run(node: &NodeContext, caller: &Caller, request: Request) -> Resul
 
     match target.execute(node, caller, caller.request_id, caller.deadline, build_command).await? {
         CommandResponse::UploadCreated { upload_id } => {
-            let lifecycle = match target.bucket.mode.has_lifecycle {
-                true => node.index.local_view().lifecycle(target.bucket.id)?,
-                false => None,
-            };
-
+            let lifecycle = load_lifecycle(&node.index.local_view(), caller, &target.bucket)?;
             let expiry = lifecycle.as_ref().and_then(|lifecycle| {
                 lifecycle.upload_expiry(&key, upload_id.initiated_at(), node.day_length.day_length())
             });

@@ -77,7 +77,8 @@ async fn find_denials(
     bucket: &Bucket,
     request: &Request,
 ) -> Result<BTreeMap<usize, OpError>, OpError> {
-    let denials_in_view = |view: &IndexView| {
+    let denials_in_view = |view: IndexView| async move {
+        let view = &view;
         let authorise_deletion = |object: &DeleteObject| {
             let resource = Resource::from((&request.bucket, &object.key, object.version));
             authorise(view, caller, Call::DeleteObject, bucket, resource)?;
@@ -97,17 +98,20 @@ async fn find_denials(
             }
         };
 
-        let indexed_objects = request.objects.iter().enumerate();
-        indexed_objects
-            .filter_map(|(index, object)| Some((index, authorise_deletion(object).err()?)))
-            .collect::<BTreeMap<_, _>>()
+        let mut denial_errors = BTreeMap::new();
+        for (index, object) in request.objects.iter().enumerate() {
+            if let Err(error) = caller.yield_if_charged(|| authorise_deletion(object)).await {
+                denial_errors.insert(index, error);
+            }
+        }
+        denial_errors
     };
 
-    let denial_errors = denials_in_view(&node.index.local_view());
+    let denial_errors = denials_in_view(node.index.local_view()).await;
     if denial_errors.is_empty() {
         Ok(denial_errors)
     } else {
-        Ok(denials_in_view(&node.linearizable_view(caller).await?))
+        Ok(denials_in_view(node.linearizable_view(caller).await?).await)
     }
 }
 

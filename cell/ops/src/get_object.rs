@@ -66,7 +66,7 @@ pub async fn run(node: &NodeContext, caller: &Caller, request: Request) -> Resul
         data_keys::load_object_data_key(node, caller, &view, location_and_encryption, customer_key.as_ref()).await?;
     let ReadSelection { mut metadata, partial_range: range, byte_range } =
         read::select_bytes(&object_version.object, &conditions, range, part_number, node.env.clock.wall_time())?;
-    metadata.fill_from_bucket(node, &view, &bucket_record, &object_version)?;
+    metadata.fill_from_bucket(node, &view, caller, &bucket_record, &object_version)?;
     metadata.hide_unreadable_attributes(&view, caller, &bucket_record, (&bucket, &key, version).into())?;
 
     let len = byte_range.end - byte_range.start;

@@ -48,7 +48,7 @@ pub async fn run(node: &NodeContext, caller: &Caller, mut request: Request) -> R
     check_customer_key(node, caller, &view, owner_and_encryption, request.customer_key.as_ref()).await?;
 
     let mut metadata = ObjectMetadata::from(&object_version.object);
-    metadata.fill_from_bucket(node, &view, &bucket, &object_version)?;
+    metadata.fill_from_bucket(node, &view, caller, &bucket, &object_version)?;
     let mut parts: Vec<_> =
         object_version.object.parts.into_iter().filter(|part| part.number > request.after_part).collect();
     let max = request.max_parts.min(LIST_KEYS_MAX);

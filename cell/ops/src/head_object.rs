@@ -58,7 +58,7 @@ pub async fn run_for_call(
 
     let ReadSelection { mut metadata, partial_range: range, byte_range } =
         read::select_bytes(&object_version.object, &conditions, range, part_number, node.env.clock.wall_time())?;
-    metadata.fill_from_bucket(node, &view, &bucket_record, &object_version)?;
+    metadata.fill_from_bucket(node, &view, caller, &bucket_record, &object_version)?;
 
     // Only HeadObject needs its attributes filtered. Every other call reads one specific attribute and has already been
     // authorised for it.

@@ -63,8 +63,11 @@ pub async fn run(node: &NodeContext, caller: &Caller, request: Request) -> Resul
         max_buckets: entries_max.unwrap_or(usize::MAX),
     };
 
-    let BucketsPage { buckets, next_marker } =
-        if is_filtered { usable_buckets(&view, caller, &query)? } else { view.list_buckets(caller.account, &query)? };
+    let BucketsPage { buckets, next_marker } = if is_filtered {
+        usable_buckets(&view, caller, &query).await?
+    } else {
+        view.list_buckets(caller.account, &query)?
+    };
     if is_filtered && buckets.is_empty() {
         authorise_in_account(caller, action, ALL_BUCKETS_ARN)?;
     }
@@ -75,18 +78,23 @@ pub async fn run(node: &NodeContext, caller: &Caller, request: Request) -> Resul
 }
 
 /// Returns a page of the buckets that the caller's own policies allow it to list or locate.
-fn usable_buckets(view: &IndexView, caller: &Caller, query: &BucketsQuery<'_>) -> Result<BucketsPage, OpError> {
+async fn usable_buckets(view: &IndexView, caller: &Caller, query: &BucketsQuery<'_>) -> Result<BucketsPage, OpError> {
     let top_level = ConditionValueList::default().with(&Key::Prefix, [""]).with(&Key::Delimiter, ["/"]);
     let caller = &caller.with_condition_values(top_level);
 
     // Filter before paginating, so that the marker is never the name of a hidden bucket.
-    let mut buckets = view.list_buckets(caller.account, &BucketsQuery { max_buckets: usize::MAX, ..*query })?.buckets;
-    buckets.retain(|(name, bucket)| {
-        [Call::ListObjectsV2.permission(), Call::GetBucketLocation.permission()].into_iter().any(|action| {
+    let all_buckets = view.list_buckets(caller.account, &BucketsQuery { max_buckets: usize::MAX, ..*query })?.buckets;
+    let mut buckets = Vec::new();
+    for (name, bucket) in all_buckets {
+        let is_allowed = |action: &'static str| {
             evaluate_in_account(caller, action, &format!("arn:aws:s3:::{name}")).is_allowed()
-                && authorise_action(view, caller, action, bucket, name.into()).is_ok()
-        })
-    });
+                && authorise_action(view, caller, action, &bucket, (&name).into()).is_ok()
+        };
+        let actions = [Call::ListObjectsV2.permission(), Call::GetBucketLocation.permission()];
+        if caller.yield_if_charged(|| actions.into_iter().any(is_allowed)).await {
+            buckets.push((name, bucket));
+        }
+    }
 
     let has_more = buckets.len() > query.max_buckets;
     buckets.truncate(query.max_buckets);

@@ -1,14 +1,17 @@
 //! ListObjects and ListObjectsV2: one page of a bucket's objects in byte order of their keys, grouped by a delimiter.
 
 use super::{Caller, NodeContext, OpError, Owner, bucket, context::run_blocking, point_in_time};
+use bulkhead_cell_admission::{AdmissionPermit, cost::Cost};
 use bulkhead_cell_index::{
     list::{ListPage, ListQuery, ListedObject},
-    record::{ChecksumAlgorithm, ChecksumKind, Etag, ObjectHead},
+    record::{BucketId, ChecksumAlgorithm, ChecksumKind, Etag, ObjectHead},
     storage_class::StorageClass,
+    view::IndexView,
 };
-use bulkhead_cell_limits::LIST_KEYS_MAX;
-use bulkhead_model::Timestamp;
+use bulkhead_cell_limits::{KEYS_LISTED_PER_UNIT, LIST_KEYS_MAX, undo::SKIPPED_KEYS_PER_STAGE_MAX};
+use bulkhead_model::{Timestamp, rejection::Reason};
 use bulkhead_s3::Call;
+use std::sync::Arc;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Request {
@@ -66,21 +69,53 @@ pub(super) async fn list(
     let bucket = bucket::find_and_authorise(&view, caller, call, &request.bucket)?;
     let owner = Owner::load(&view, bucket.owner)?;
 
-    // Run the listing on a blocking thread, because it reads from disk for each key.
+    let view = Arc::new(view);
+    request.entries_max = request.entries_max.min(LIST_KEYS_MAX);
+    let mut page = list_stage(node, &view, bucket.id, request.clone()).await?;
+
+    // A listing of the past can have to skip any number of newer keys. The account is charged for them in stages.
+    while page.is_interrupted {
+        if node.env.clock.now() >= caller.deadline {
+            return Err(OpError::Overloaded(Reason::Deadline));
+        }
+
+        let permit = caller.admit_stage(Cost::from_units(SKIPPED_KEYS_PER_STAGE_MAX / KEYS_LISTED_PER_UNIT)).await?;
+        let _permit = permit.map(AdmissionPermit::without_latency_sample);
+        let entries_max = request.entries_max - page.objects.len() - page.common_prefixes.len();
+        let rest = Request { start_after: page.next_marker, entries_max, ..request.clone() };
+        let next_page = list_stage(node, &view, bucket.id, rest).await?;
+
+        page.objects.extend(next_page.objects);
+        page.common_prefixes.extend(next_page.common_prefixes);
+        page.next_marker = next_page.next_marker;
+        page.is_interrupted = next_page.is_interrupted;
+        page.visited_entries += next_page.visited_entries;
+    }
+
+    let ListPage { objects, common_prefixes, next_marker, visited_entries, .. } = page;
+    metrics::counter!("bulkhead_cell_list_entries_touched_total").increment(visited_entries);
+    tracing::debug!(touched = visited_entries, objects = objects.len(), prefixes = common_prefixes.len(), "listed");
+    Ok(Response { objects: objects.into_iter().map(to_entry).collect(), common_prefixes, next_marker, owner })
+}
+
+/// Runs the listing on a blocking thread, because it reads from disk for each key.
+async fn list_stage(
+    node: &NodeContext,
+    view: &Arc<IndexView>,
+    bucket: BucketId,
+    request: Request,
+) -> Result<ListPage, OpError> {
+    let view = Arc::clone(view);
     let page = run_blocking(node, move || {
         let query = ListQuery {
             prefix: &request.prefix,
             delimiter: request.delimiter.as_deref(),
             after: request.start_after.as_deref(),
-            max_keys: request.entries_max.min(LIST_KEYS_MAX),
+            max_keys: request.entries_max,
         };
-        Ok(view.list_objects(bucket.id, &query)?)
+        Ok(view.list_objects(bucket, &query)?)
     });
-
-    let ListPage { objects, common_prefixes, next_marker, visited_entries } = page.await?;
-    metrics::counter!("bulkhead_cell_list_entries_touched_total").increment(visited_entries);
-    tracing::debug!(touched = visited_entries, objects = objects.len(), prefixes = common_prefixes.len(), "listed");
-    Ok(Response { objects: objects.into_iter().map(to_entry).collect(), common_prefixes, next_marker, owner })
+    page.await
 }
 
 pub(super) fn to_entry(ListedObject { key, head, storage_class }: ListedObject) -> Entry {

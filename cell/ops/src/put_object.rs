@@ -141,6 +141,7 @@ pub(super) async fn commit_object(
             let lifecycle_filter_input = FilterInput { key: &new_object.key, len, tags: &new_object.attributes.tags };
             let expiry = LifecycleExpiry::for_object(
                 &node.index.local_view(),
+                caller,
                 &target.bucket,
                 &lifecycle_filter_input,
                 modified_at,

@@ -18,7 +18,10 @@ use bulkhead_s3::Call;
 use bulkhead_transfer::call::feed_consumer_name;
 use bytes::Bytes;
 use percent_encoding::percent_decode_str;
-use std::{borrow::Cow, sync::Arc};
+use std::{
+    borrow::Cow,
+    sync::{Arc, OnceLock},
+};
 
 const DAY_MS: u64 = 24 * 60 * 60 * 1000;
 
@@ -34,6 +37,17 @@ pub struct RequestConditionValues {
     /// The cell's region. The region in the signature is not used, because the client can choose it freely.
     pub region: Arc<str>,
     pub is_source_ip_unverified: bool,
+    pub parsed: ParsedValues,
+}
+
+/// The values that need parsing. The body can have megabytes, and a request can need a decision for each of its keys.
+#[derive(Default)]
+pub struct ParsedValues {
+    object_tags: OnceLock<Tags>,
+    bucket_tags: OnceLock<ConditionValueList>,
+    object_lock_attributes: OnceLock<VersionAttributes>,
+    legal_hold: OnceLock<Option<bool>>,
+    location: OnceLock<Option<String>>,
 }
 
 /// Whether the client's address is only the word of a node whose cell has no copy of the account. A cell that has one,
@@ -60,7 +74,11 @@ impl RequestConditionValues {
 
     /// Returns the tags that the request sets on an object. Malformed tags are treated as absent here, and the
     /// request's handler rejects them later.
-    fn object_tags(&self) -> Tags {
+    fn object_tags(&self) -> &Tags {
+        self.parsed.object_tags.get_or_init(|| self.parse_object_tags())
+    }
+
+    fn parse_object_tags(&self) -> Tags {
         let document_tags = || tags::parse_document(&self.xml_body, tags::TagTarget::Object).unwrap_or_default();
         // A copy keeps the source's tags unless the tagging directive is `REPLACE`.
         let directive = self.header("x-amz-tagging-directive");
@@ -81,7 +99,7 @@ impl RequestConditionValues {
 
     /// Returns the tags that the request sets on a bucket or removes from it. Returns `None` for a malformed document,
     /// which the request's handler rejects later.
-    fn bucket_tags(&self) -> Option<ConditionValueList> {
+    fn parse_bucket_tags(&self) -> Option<ConditionValueList> {
         // Read the same tag lists as the handler does: all of them for CreateBucket, and only the first for other
         // calls.
         let (root, list_element, max_lists) = match self.head.identify_call().ok()? {
@@ -107,7 +125,11 @@ impl RequestConditionValues {
     }
 
     /// The retention and legal hold that the request gives an object.
-    fn object_lock_attributes(&self) -> VersionAttributes {
+    fn object_lock_attributes(&self) -> &VersionAttributes {
+        self.parsed.object_lock_attributes.get_or_init(|| self.parse_object_lock_attributes())
+    }
+
+    fn parse_object_lock_attributes(&self) -> VersionAttributes {
         let attributes_from_headers = locks::from_headers(&self.head).unwrap_or_default();
         if attributes_from_headers != VersionAttributes::default() {
             return attributes_from_headers;
@@ -170,8 +192,11 @@ impl RequestConditionValues {
                 if is_listing { number_value(LIST_KEYS_MAX as u64) } else { None }
             }),
             Key::LocationConstraint => {
-                let document = Element::parse(&self.xml_body, "CreateBucketConfiguration").ok()?;
-                text_value(document.child_text("LocationConstraint").ok()??)
+                let parse_location = || {
+                    let document = Element::parse(&self.xml_body, "CreateBucketConfiguration").ok()?;
+                    Some(document.child_text("LocationConstraint").ok()??.to_owned())
+                };
+                self.parsed.location.get_or_init(parse_location).as_deref().map(Cow::Borrowed)
             }
             Key::LockMode => text_value(locks::mode_name(self.object_lock_attributes().retention?.mode)),
             Key::LockUntil => text_value(&xml_date(self.object_lock_attributes().retention?.until)),
@@ -179,7 +204,7 @@ impl RequestConditionValues {
                 self.object_lock_attributes().retention?.until.0.saturating_sub(self.time.0).div_ceil(DAY_MS),
             ),
             Key::LegalHold => self.header("x-amz-object-lock-legal-hold").or_else(|| {
-                let is_on = locks::parse_legal_hold(&self.xml_body).ok()?;
+                let is_on = (*self.parsed.legal_hold.get_or_init(|| locks::parse_legal_hold(&self.xml_body).ok()))?;
                 text_value(if is_on { "ON" } else { "OFF" })
             }),
             Key::AuthType => text_value(self.auth_type_and_algorithm()?.0),
@@ -205,18 +230,14 @@ impl ConditionValueSource for RequestConditionValues {
 
     fn get(&self, key: &Key) -> Vec<Cow<'_, str>> {
         match key {
-            Key::RequestObjectTagKeys => self.object_tags().into_iter().map(|(key, _)| key.into()).collect(),
+            Key::RequestObjectTagKeys => self.object_tags().iter().map(|(key, _)| key.into()).collect(),
             Key::RequestObjectTag(tag) => {
-                let matching_tag = self.object_tags().into_iter().find(|(key, _)| key == tag);
+                let matching_tag = self.object_tags().iter().find(|(key, _)| key == tag);
                 matching_tag.map(|(_, value)| value.into()).into_iter().collect()
             }
-            Key::TagKeys | Key::Tag(TagOwner::Request, _) => self
-                .bucket_tags()
-                .unwrap_or_default()
-                .get(key)
-                .into_iter()
-                .map(|value| value.into_owned().into())
-                .collect(),
+            Key::TagKeys | Key::Tag(TagOwner::Request, _) => {
+                self.parsed.bucket_tags.get_or_init(|| self.parse_bucket_tags().unwrap_or_default()).get(key)
+            }
             Key::Claim { .. } => {
                 self.web_identity.as_ref().map(|web_identity| web_identity.condition_values(key)).unwrap_or_default()
             }
@@ -248,6 +269,7 @@ mod tests {
 
         let values = RequestConditionValues {
             head: Arc::new(test_head("PUT", "/b/k?prefix=a%2Fb&versionId=1", &request_headers)),
+            parsed: ParsedValues::default(),
             xml_body: Bytes::new(),
             time: parse_amz_date("20260101T000002Z").expect("a date"),
             post_signature_algorithm: None,
@@ -276,6 +298,7 @@ mod tests {
         assert_eq!(values.get(&Key::RequestObjectTagKeys), ["team", "a"]);
         let values = RequestConditionValues {
             head: Arc::new(test_head("GET", "/b/k", &[("x-bulkhead-tls", "unknown")])),
+            parsed: ParsedValues::default(),
             ..values
         };
         assert_eq!(values.get(&Key::SecureTransport), ["true"]);
@@ -292,6 +315,7 @@ mod tests {
         ] {
             let values = RequestConditionValues {
                 head: Arc::new(test_head("GET", target, &[])),
+                parsed: ParsedValues::default(),
                 is_source_ip_unverified: false,
                 xml_body: Bytes::new(),
                 web_identity: None,

@@ -257,6 +257,7 @@ impl RequestContext {
 
         let condition_values = RequestConditionValues {
             head,
+            parsed: Default::default(),
             xml_body,
             time,
             post_signature_algorithm,
@@ -269,6 +270,7 @@ impl RequestContext {
             identity: self.identity.clone(),
             caller_policies: CallerPolicies {
                 wants_denial_explanations: self.explains_denials,
+                payer: self.admitted_request.clone(),
                 ..self.policies.clone()
             },
             condition_values: Box::new(condition_values),

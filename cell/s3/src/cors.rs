@@ -13,6 +13,9 @@ use bulkhead_cell_index::{
     access::{CorsRule, CorsRules},
     view::IndexView,
 };
+use bulkhead_cell_limits::{
+    CORS_REQUESTED_HEADERS_MAX, STEPS_PER_CORS_COMPARISON, STEPS_PER_RULE_ITEM, STEPS_PER_UNIT,
+};
 use bulkhead_cell_ops::OpError;
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
 
@@ -32,25 +35,40 @@ impl S3Api {
         // Use a linearizable read, because the local index may not yet have a rule change that has already been
         // acknowledged to the bucket's owner.
         let view = self.node.index.linearizable_view(cx.deadline).await.map_err(OpError::from)?;
-        preflight_reply(head, &bucket_rules(&view, head)?)
+        preflight_reply(head, &self.bucket_rules(&view, head)?)
     }
 
     /// Returns the CORS headers for the response to a cross-origin request. The result is empty if no rule matches.
     pub(super) fn cors_headers(&self, head: &RequestHead) -> HeaderMap {
         let Some(origin) = header_text(head, header::ORIGIN.as_str()) else { return HeaderMap::new() };
-        let rules = bucket_rules(&self.node.index.local_view(), head).unwrap_or_else(|error| {
+        let rules = self.bucket_rules(&self.node.index.local_view(), head).unwrap_or_else(|error| {
             tracing::warn!(%error, "CORS rules cannot be read");
             CorsRules::new()
         });
         let rule = rules.iter().find(|rule| rule_matches(rule, origin, head.method.as_str()));
         rule.map(|rule| response_headers(rule, origin)).unwrap_or_default()
     }
+
+    /// Reads the rules of the request's bucket. Their owner is charged for them, because the request may be unsigned.
+    fn bucket_rules(&self, view: &IndexView, head: &RequestHead) -> Result<CorsRules, OpError> {
+        let bucket = head.address.bucket.as_deref().map(|name| view.bucket(name)).transpose()?.flatten();
+        let Some(bucket) = bucket else { return Ok(CorsRules::new()) };
+        let rules = view.cors(bucket.id)?;
+
+        let steps_per_header = STEPS_PER_RULE_ITEM + requested_headers(head).count() as u64 * STEPS_PER_CORS_COMPARISON;
+        let steps_of_rule = |rule: &CorsRule| {
+            let item_count = rule.allowed_origins.len() + rule.allowed_methods.len() + rule.exposed_headers.len();
+            item_count as u64 * STEPS_PER_RULE_ITEM + rule.allowed_headers.len() as u64 * steps_per_header
+        };
+        self.node.admission.charge(bucket.owner, rules.iter().map(steps_of_rule).sum::<u64>() / STEPS_PER_UNIT);
+        Ok(rules)
+    }
 }
 
-/// The rules of the request's bucket.
-fn bucket_rules(view: &IndexView, head: &RequestHead) -> Result<CorsRules, OpError> {
-    let bucket = head.address.bucket.as_deref().map(|name| view.bucket(name)).transpose()?.flatten();
-    Ok(bucket.map(|bucket| view.cors(bucket.id)).transpose()?.unwrap_or_default())
+/// The headers that a preflight request asks for, up to one more than are allowed.
+fn requested_headers(head: &RequestHead) -> impl Iterator<Item = &str> {
+    let names = header_text(head, REQUESTED_HEADERS).unwrap_or_default().split(',').map(str::trim);
+    names.filter(|name| !name.is_empty()).take(CORS_REQUESTED_HEADERS_MAX + 1)
 }
 
 fn preflight_reply(head: &RequestHead, rules: &[CorsRule]) -> Result<Reply, Error> {
@@ -62,15 +80,16 @@ fn preflight_reply(head: &RequestHead, rules: &[CorsRule]) -> Result<Reply, Erro
     let Some(method) = header_text(head, REQUESTED_METHOD) else {
         return Err(Error::new(Code::BadRequest, "Invalid Access-Control-Request-Method: null"));
     };
-    let names = header_text(head, REQUESTED_HEADERS).unwrap_or_default().split(',');
-    let names = names.map(|name| name.trim().to_ascii_lowercase()).filter(|name| !name.is_empty());
-    let requested_headers: Vec<String> = names.collect();
+    let requested_headers: Vec<_> = requested_headers(head).map(str::to_ascii_lowercase).collect();
+    if requested_headers.len() > CORS_REQUESTED_HEADERS_MAX {
+        let message = format!("Access-Control-Request-Headers may list at most {CORS_REQUESTED_HEADERS_MAX} headers.");
+        return Err(Error::new(Code::BadRequest, message));
+    }
 
-    let rule = rules.iter().find(|rule| {
-        let is_header_allowed = |name: &String| {
-            rule.allowed_headers.iter().any(|allowed| matches_pattern(&allowed.to_ascii_lowercase(), name))
-        };
-        rule_matches(rule, origin, method) && requested_headers.iter().all(is_header_allowed)
+    let rule = rules.iter().filter(|rule| rule_matches(rule, origin, method)).find(|rule| {
+        let patterns: Vec<_> = rule.allowed_headers.iter().map(|allowed| allowed.to_ascii_lowercase()).collect();
+        let patterns: Vec<_> = patterns.iter().map(|pattern| pattern_matcher(pattern)).collect();
+        requested_headers.iter().all(|name| patterns.iter().any(|matches| matches(name)))
     });
 
     let rule = rule.ok_or_else(|| {
@@ -93,9 +112,10 @@ fn header_text<'h>(head: &'h RequestHead, name: &str) -> Option<&'h str> {
     head.headers.get(name).and_then(|value| value.to_str().ok())
 }
 
-/// Whether `text` matches `pattern`, in which a single `*` matches any text.
-fn matches_pattern(pattern: &str, text: &str) -> bool {
-    match pattern.split_once('*') {
+/// Returns a test of whether a text matches `pattern`, in which a single `*` matches any text.
+fn pattern_matcher(pattern: &str) -> impl Fn(&str) -> bool {
+    let parts = pattern.split_once('*');
+    move |text| match parts {
         None => pattern == text,
         Some((prefix, suffix)) => {
             text.len() >= prefix.len() + suffix.len() && text.starts_with(prefix) && text.ends_with(suffix)
@@ -104,7 +124,7 @@ fn matches_pattern(pattern: &str, text: &str) -> bool {
 }
 
 fn rule_matches(rule: &CorsRule, origin: &str, method: &str) -> bool {
-    rule.allowed_origins.iter().any(|allowed| matches_pattern(allowed, origin))
+    rule.allowed_origins.iter().any(|allowed| pattern_matcher(allowed)(origin))
         && rule.allowed_methods.iter().any(|allowed| allowed == method)
 }
 
@@ -157,6 +177,21 @@ mod tests {
             assert_eq!(rule_matches(&rule(allowed), origin, "GET"), expected, "{allowed} {origin}");
             assert!(!rule_matches(&rule(allowed), origin, "PUT"));
         }
+    }
+
+    #[test]
+    fn preflight_may_ask_for_a_limited_number_of_headers() {
+        let rules = [CorsRule { allowed_headers: vec!["X-*".into()], ..rule("*") }];
+        let outcome = |names: &str| {
+            let headers = [("origin", "o"), (REQUESTED_METHOD, "GET"), (REQUESTED_HEADERS, names)];
+            preflight_reply(&crate::head::tests::test_head("OPTIONS", "/b", &headers), &rules)
+                .err()
+                .map(|error| error.code)
+        };
+
+        assert_eq!(outcome(&"x-A, ".repeat(CORS_REQUESTED_HEADERS_MAX)), None);
+        assert_eq!(outcome(&"x-A, ".repeat(CORS_REQUESTED_HEADERS_MAX + 1)), Some(Code::BadRequest));
+        assert_eq!(outcome("x-a, y"), Some(Code::AccessForbidden));
     }
 
     #[test]

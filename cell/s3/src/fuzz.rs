@@ -53,6 +53,7 @@ pub fn heads(input: &[u8]) {
     let time = Timestamp(1_369_353_600_000);
     let condition_values = RequestConditionValues {
         head,
+        parsed: Default::default(),
         xml_body,
         time,
         post_signature_algorithm: None,

@@ -55,7 +55,8 @@ use body::{ChunkVerification, IncomingBody, discard, is_discardable, read_xml_bo
 use body_declaration::BodyDeclaration;
 use bulkhead_cell_index::{cell_key::CellKey, identity::AccessKeyLastUse};
 use bulkhead_cell_limits::{
-    CACHED_REGION_BYTES_MAX, CONCURRENT_UNVERIFIED_READS_MAX, queue_requests::UNVERIFIED_BYTES_MAX,
+    CACHED_REGION_BYTES_MAX, CONCURRENT_UNVERIFIED_READS_MAX, STEPS_PER_DOCUMENT_BYTE,
+    queue_requests::UNVERIFIED_BYTES_MAX,
 };
 use bulkhead_cell_ops::{
     NodeContext, identity_tokens::IdentityTokenVerifier, memory_budget::MemoryBudget, policies::PolicyCache,
@@ -453,6 +454,13 @@ impl S3Api {
             Some(admitted) => admitted.await_body_before_work(read_future).await?,
             None => read_future.await?,
         };
+
+        // The cost of these two calls already depends on the size of their documents.
+        if !matches!(call, Call::DeleteObjects | Call::CompleteMultipartUpload)
+            && let Some(admitted) = &cx.admitted_request
+        {
+            admitted.charge_steps(cx.buffered_body.len() as u64 * STEPS_PER_DOCUMENT_BYTE);
+        }
         Ok(())
     }
 }

@@ -3,6 +3,8 @@
 use crate::{
     condition_key::NoConditionValues,
     pattern::{Pattern, PatternSyntax},
+    request_values::RequestValues,
+    wildcard::Text,
 };
 use bulkhead_s3::{
     Call, ResourceKind, actions::ACTIONS as IDENTITY_ACTIONS, kms::ACTIONS as KMS_ACTIONS, messaging::MessagingService,
@@ -90,6 +92,40 @@ static ACTIONS: LazyLock<Vec<(&'static str, ActionTarget)>> = LazyLock::new(|| {
     targets.into_iter().collect()
 });
 
+/// The names of the [`ACTIONS`] in lower case, sorted, each with its index there.
+static LOWERCASE_NAMES: LazyLock<Vec<(String, usize)>> = LazyLock::new(|| {
+    let mut names: Vec<_> = action_names().map(str::to_ascii_lowercase).zip(0..).collect();
+    names.sort_unstable();
+    names
+});
+
+/// The action of a request, in the form in which an [`ActionSet`] tests it.
+#[derive(Debug, Clone, Copy)]
+pub enum Action {
+    /// The index in [`ACTIONS`].
+    Listed(usize),
+    ReadUndoLog,
+    Unknown,
+}
+
+impl Action {
+    pub fn named(name: &str) -> Self {
+        match ACTIONS.binary_search_by_key(&name, |(name, _)| name) {
+            Ok(index) => Self::Listed(index),
+            Err(_) if name == READ_UNDO_LOG => Self::ReadUndoLog,
+            Err(_) => Self::Unknown,
+        }
+    }
+
+    pub fn all() -> impl Iterator<Item = Self> {
+        (0..ACTIONS.len()).map(Self::Listed).chain([Self::ReadUndoLog])
+    }
+}
+
+fn matches_name(pattern: &Pattern, lowercase_name: &str) -> bool {
+    pattern.matches(&Text::new(lowercase_name), &RequestValues::new(&NoConditionValues)) == Some(true)
+}
+
 /// Looks up an action by name, ignoring case. Returns its canonical name and its target.
 pub fn find_action(name: &str) -> Option<(&'static str, ActionTarget)> {
     ACTIONS.iter().find(|(candidate, _)| candidate.eq_ignore_ascii_case(name)).copied()
@@ -104,9 +140,7 @@ pub fn action_names() -> impl Iterator<Item = &'static str> {
 pub fn matching_actions(name: &str, candidates: impl Iterator<Item = &'static str>) -> Vec<&'static str> {
     let syntax = PatternSyntax { wildcards: true, variables: false };
     let Ok(pattern) = Pattern::parse(&name.to_ascii_lowercase(), syntax) else { return Vec::new() };
-    candidates
-        .filter(|action| pattern.matches(&action.to_ascii_lowercase(), &NoConditionValues) == Some(true))
-        .collect()
+    candidates.filter(|action| matches_name(&pattern, &action.to_ascii_lowercase())).collect()
 }
 
 /// A set of actions.
@@ -133,15 +167,19 @@ impl ActionSet {
         for name in names {
             let pattern =
                 Pattern::parse(&name.to_ascii_lowercase(), PatternSyntax { wildcards: true, variables: false })?;
-            matches_undo_log |= pattern.matches(&READ_UNDO_LOG.to_ascii_lowercase(), &NoConditionValues) == Some(true);
+            matches_undo_log |= matches_name(&pattern, &READ_UNDO_LOG.to_ascii_lowercase());
             if name.eq_ignore_ascii_case(READ_UNDO_LOG) {
                 names_undo_log = true;
                 continue;
             }
 
+            let prefix = pattern.literal_prefix();
+            let first = LOWERCASE_NAMES.partition_point(|(action, _)| action.as_str() < prefix);
             let mut matched = false;
-            for (is_member, (action, _)) in is_member_by_index.iter_mut().zip(ACTIONS.iter()) {
-                if pattern.matches(&action.to_ascii_lowercase(), &NoConditionValues) == Some(true) {
+            for (action, index) in LOWERCASE_NAMES[first..].iter().take_while(|(action, _)| action.starts_with(prefix))
+            {
+                let is_member = &mut is_member_by_index[*index];
+                if !(matched && *is_member) && matches_name(&pattern, action) {
                     *is_member = true;
                     matched = true;
                 }
@@ -166,15 +204,13 @@ impl ActionSet {
     }
 
     /// Whether a statement with these actions applies to `action`. `is_deny` is the statement's effect.
-    pub fn applies_to(&self, action: &str, is_deny: bool) -> bool {
-        if action != READ_UNDO_LOG {
-            return self.contains(action);
+    pub fn applies_to(&self, action: Action, is_deny: bool) -> bool {
+        match action {
+            Action::Listed(index) => self.contains_action_at_index[index],
+            Action::ReadUndoLog if is_deny => self.matches_undo_log,
+            Action::ReadUndoLog => self.names_undo_log && !self.is_inverted,
+            Action::Unknown => false,
         }
-        if is_deny { self.matches_undo_log } else { self.names_undo_log && !self.is_inverted }
-    }
-
-    pub fn contains(&self, action: &str) -> bool {
-        ACTIONS.binary_search_by_key(&action, |(name, _)| name).is_ok_and(|index| self.contains_action_at_index[index])
     }
 
     pub fn contains_all(&self) -> bool {
@@ -193,6 +229,12 @@ impl ActionSet {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    impl ActionSet {
+        fn contains(&self, action: &str) -> bool {
+            self.applies_to(Action::named(action), false)
+        }
+    }
 
     fn parse_actions(names: &[&str]) -> Result<ActionSet, String> {
         ActionSet::parse(&names.iter().map(|name| (*name).to_owned()).collect::<Vec<_>>())
@@ -227,7 +269,8 @@ mod tests {
 
     #[test]
     fn undo_log_is_allowed_only_by_name_and_denied_by_any_match() {
-        let allows_and_denies = |actions: ActionSet| [false, true].map(|deny| actions.applies_to(READ_UNDO_LOG, deny));
+        let allows_and_denies =
+            |actions: ActionSet| [false, true].map(|deny| actions.applies_to(Action::named(READ_UNDO_LOG), deny));
         for (name, as_action, as_not_action) in [
             ("ADMIN:readundolog", [true, true], [false, false]),
             ("*", [false, true], [false, false]),

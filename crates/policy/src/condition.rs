@@ -1,12 +1,13 @@
 //! The conditions of a policy statement. Each has an operator, a condition key, and the values to compare with.
 
 use crate::{
-    condition_key::{ConditionValueSource, Key, ValueType},
+    condition_key::{Key, ValueType},
+    limits::{STEPS_PER_KEY, STEPS_PER_OPERAND},
     operator::{ConditionTest, Operator, Quantifier},
     pattern::{Pattern, PatternSyntax},
+    request_values::{RequestValues, Value},
 };
 use bulkhead_model::IpNetwork;
-use std::{borrow::Cow, net::IpAddr};
 use time::{Date, OffsetDateTime, format_description::well_known::Rfc3339, macros::format_description};
 
 /// One operator applied to one key.
@@ -27,6 +28,16 @@ enum Operand {
     Network(IpNetwork),
     /// The parts of an ARN. Wildcards match within each part separately.
     Arn(Vec<Pattern>),
+}
+
+impl Operand {
+    fn patterns(&self) -> &[Pattern] {
+        match self {
+            Self::Text(pattern) => std::slice::from_ref(pattern),
+            Self::Arn(parts) => parts,
+            Self::Number(_) | Self::Date(_) | Self::Bool(_) | Self::Network(_) => &[],
+        }
+    }
 }
 
 impl Condition {
@@ -72,12 +83,19 @@ impl Condition {
 
     /// The key that the condition tests, and the keys that its policy variables refer to.
     pub fn keys(&self) -> impl Iterator<Item = &Key> {
-        let patterns = self.operands.iter().flat_map(|operand| match operand {
-            Operand::Text(pattern) => std::slice::from_ref(pattern),
-            Operand::Arn(parts) => parts,
-            Operand::Number(_) | Operand::Date(_) | Operand::Bool(_) | Operand::Network(_) => &[],
-        });
-        patterns.flat_map(Pattern::condition_keys).chain([&self.key])
+        self.operands.iter().flat_map(Operand::patterns).flat_map(Pattern::condition_keys).chain([&self.key])
+    }
+
+    /// The most steps that [`Self::holds`] takes.
+    pub fn steps_max(&self) -> u64 {
+        let value_bytes = self.key.value_bytes_max();
+        let patterns = self.operands.iter().flat_map(Operand::patterns);
+        let pattern_steps: u64 = patterns.map(|pattern| pattern.steps_max(value_bytes)).sum();
+        STEPS_PER_KEY + self.key.value_count_max() * (self.operand_steps() + pattern_steps)
+    }
+
+    fn operand_steps(&self) -> u64 {
+        self.operands.len() as u64 * STEPS_PER_OPERAND
     }
 
     pub fn key(&self) -> &Key {
@@ -107,14 +125,11 @@ impl Condition {
     }
 
     /// Whether the condition holds for a request. `is_deny` tells whether it belongs to a `Deny` statement. If a policy
-    /// variable has no value in the request, a negated test holds only in a `Deny`, and any other test fails. If the
-    /// value of a key cannot be determined, the condition holds only in a `Deny`.
-    pub fn holds(&self, request_values: &dyn ConditionValueSource, is_deny: bool) -> bool {
-        if self.keys().any(|key| request_values.is_unknown(key)) {
-            return is_deny;
-        }
-
+    /// variable has no value in the request, a negated test holds only in a `Deny`, and any other test fails.
+    pub fn holds(&self, request_values: &RequestValues<'_>, is_deny: bool) -> bool {
         let actual = request_values.get(&self.key);
+        request_values.steps.add(self.operand_steps() * actual.len().max(1) as u64);
+
         let Operator { test, negated, if_exists, quantifier } = self.operator;
         if test == ConditionTest::Null {
             return self.operands.contains(&Operand::Bool(actual.is_empty()));
@@ -129,7 +144,7 @@ impl Condition {
                 };
         }
 
-        let passes = |value: &Cow<'_, str>| match self.matches_any_operand(value, request_values) {
+        let passes = |value: &Value<'_>| match self.matches_any_operand(value, request_values) {
             Some(is_match) => is_match != negated,
             None => is_deny && negated,
         };
@@ -145,7 +160,7 @@ impl Condition {
 
     /// Whether `value` matches one of the policy's values. Returns `None` if it matches none, and a policy variable in
     /// one of them has no value in this request.
-    fn matches_any_operand(&self, value: &str, request_values: &dyn ConditionValueSource) -> Option<bool> {
+    fn matches_any_operand(&self, value: &Value<'_>, request_values: &RequestValues<'_>) -> Option<bool> {
         let mut result = Some(false);
         for operand in &self.operands {
             match operand_matches(self.operator.test, operand, value, request_values) {
@@ -206,40 +221,38 @@ fn parse_operand(test: ConditionTest, value: &str, allow_variables: bool) -> Res
 fn operand_matches(
     test: ConditionTest,
     operand: &Operand,
-    value: &str,
-    request_values: &dyn ConditionValueSource,
+    value: &Value<'_>,
+    request_values: &RequestValues<'_>,
 ) -> Option<bool> {
     match (test, operand) {
         (ConditionTest::EqualsIgnoreCase, Operand::Text(pattern)) => {
-            pattern.matches(&value.to_lowercase(), &LowercaseValues(request_values))
+            pattern.matches(value.lowercase(&request_values.steps), request_values)
         }
-        (_, Operand::Text(pattern)) => pattern.matches(value, request_values),
-        (ConditionTest::Number(comparison), Operand::Number(operand_value)) => {
-            let actual: Option<f64> = value.parse().ok();
-            Some(
-                actual
-                    .and_then(|number| number.partial_cmp(operand_value))
-                    .is_some_and(|ordering| comparison.holds(ordering)),
-            )
-        }
+        (_, Operand::Text(pattern)) => pattern.matches(&value.text, request_values),
+        (ConditionTest::Number(comparison), Operand::Number(operand_value)) => Some(
+            value
+                .number()
+                .and_then(|number| number.partial_cmp(operand_value))
+                .is_some_and(|ordering| comparison.holds(ordering)),
+        ),
         (ConditionTest::Date(comparison), Operand::Date(operand_value)) => {
-            Some(parse_date(value).is_some_and(|actual| comparison.holds(actual.cmp(operand_value))))
+            Some(value.date().is_some_and(|actual| comparison.holds(actual.cmp(operand_value))))
         }
         (_, Operand::Bool(operand_value)) => {
-            Some(value.eq_ignore_ascii_case(if *operand_value { "true" } else { "false" }))
+            Some(value.as_str().eq_ignore_ascii_case(if *operand_value { "true" } else { "false" }))
         }
-        (_, Operand::Network(network)) => Some(value.parse::<IpAddr>().is_ok_and(|address| network.contains(address))),
+        (_, Operand::Network(network)) => Some(value.address().is_some_and(|address| network.contains(address))),
         (_, Operand::Arn(parts)) => arn_matches(parts, value, request_values),
         (_, Operand::Number(_) | Operand::Date(_)) => Some(false),
     }
 }
 
-fn arn_matches(parts: &[Pattern], value: &str, request_values: &dyn ConditionValueSource) -> Option<bool> {
+fn arn_matches(parts: &[Pattern], value: &Value<'_>, request_values: &RequestValues<'_>) -> Option<bool> {
     if let [pattern] = parts {
-        return pattern.matches(value, request_values);
+        return pattern.matches(&value.text, request_values);
     }
 
-    let actual: Vec<_> = value.splitn(6, ':').collect();
+    let actual = value.arn_parts();
     if actual.len() != parts.len() {
         return Some(false);
     }
@@ -265,18 +278,11 @@ pub fn parse_date(text: &str) -> Option<OffsetDateTime> {
     OffsetDateTime::parse(text, &Rfc3339).ok().or_else(|| Some(day()?.midnight().assume_utc()))
 }
 
-/// The same values in lower case, for operators that ignore case.
-struct LowercaseValues<'v>(&'v dyn ConditionValueSource);
-
-impl ConditionValueSource for LowercaseValues<'_> {
-    fn get(&self, key: &Key) -> Vec<Cow<'_, str>> {
-        self.0.get(key).into_iter().map(|value| value.to_lowercase().into()).collect()
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::ConditionValueSource;
+    use std::borrow::Cow;
 
     /// A request that has values for only one key.
     struct SingleKeyValues(Key, Vec<&'static str>);
@@ -290,7 +296,8 @@ mod tests {
     fn holds(operator: &str, key: &str, operands: &[&str], actual: &[&'static str]) -> bool {
         let operands: Vec<_> = operands.iter().map(|value| (*value).to_owned()).collect();
         let condition = Condition::parse(operator, key, &operands, true).expect("a condition");
-        condition.holds(&SingleKeyValues(condition.key.clone(), actual.to_vec()), false)
+        let source = SingleKeyValues(condition.key.clone(), actual.to_vec());
+        condition.holds(&RequestValues::new(&source), false)
     }
 
     #[test]

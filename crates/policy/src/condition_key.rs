@@ -1,6 +1,12 @@
 //! Condition keys: the properties of a request that conditions and policy variables can refer to.
 
-use crate::condition::parse_date;
+use crate::{
+    condition::parse_date,
+    limits::{
+        REQUEST_VALUE_BYTES_MAX, SERVER_VALUE_BYTES_MAX, STEPS_PER_TAG, STEPS_PER_TAG_NAME_BYTE, TAG_VALUE_BYTES_MAX,
+        USER_NAME_BYTES_MAX, VALUES_PER_KEY_MAX,
+    },
+};
 use std::{borrow::Cow, net::IpAddr};
 
 /// The type of a key's values, which determines the operators that can be applied.
@@ -18,7 +24,7 @@ pub enum ValueType {
 
 /// The entity whose tag a condition key refers to. The keys of these tags are case-insensitive, unlike those of object
 /// tags.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum TagOwner {
     Principal,
     Request,
@@ -46,7 +52,7 @@ impl TagOwner {
 macro_rules! keys {
     ($($(#[$doc:meta])* $key:ident: $name:literal, $kind:ident;)+) => {
         /// A condition key.
-        #[derive(Debug, Clone, PartialEq, Eq, Hash)]
+        #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
         pub enum Key {
             $($(#[$doc])* $key,)+
             /// The tag with this key, which is in lower case.
@@ -215,6 +221,37 @@ impl Key {
         entry.map_or(ValueType::Text, |(_, _, value_type)| *value_type)
     }
 
+    /// The size of the longest value that a request can have for this key.
+    pub(crate) fn value_bytes_max(&self) -> usize {
+        if self.tag_name().is_some() || self.value_count_max() > 1 {
+            TAG_VALUE_BYTES_MAX
+        } else if matches!(self, Self::Username | Self::RoleSessionName | Self::SourceIdentity) {
+            USER_NAME_BYTES_MAX
+        } else if matches!(self, Self::UserId | Self::PrincipalArn | Self::PrincipalAccount | Self::SourceArn) {
+            SERVER_VALUE_BYTES_MAX
+        } else {
+            REQUEST_VALUE_BYTES_MAX
+        }
+    }
+
+    /// The most values that a request can have for this key.
+    pub(crate) fn value_count_max(&self) -> u64 {
+        let is_list = matches!(self, Self::Tag(..) | Self::Claim { .. }) || self.value_type() == ValueType::TextList;
+        if is_list { VALUES_PER_KEY_MAX } else { 1 }
+    }
+
+    /// The steps of finding the key's values, if that needs a search.
+    pub(crate) fn first_use_steps(&self) -> u64 {
+        self.tag_name().map_or(0, |name| STEPS_PER_TAG + name.len() as u64 * STEPS_PER_TAG_NAME_BYTE)
+    }
+
+    fn tag_name(&self) -> Option<&str> {
+        match self {
+            Self::Tag(_, name) | Self::ExistingObjectTag(name) | Self::RequestObjectTag(name) => Some(name),
+            _ => None,
+        }
+    }
+
     /// Checks that the value is valid for this key.
     ///
     /// # Errors
@@ -263,6 +300,9 @@ pub trait ConditionValueSource {
     fn is_unknown(&self, _: &Key) -> bool {
         false
     }
+
+    /// Receives the [steps](crate::limits) that evaluating policies for this request has taken.
+    fn record_steps(&self, _: u64) {}
 }
 
 /// A list of condition key values that is collected before policies are evaluated.

@@ -4,13 +4,16 @@
 //! resource's policy, and by both if the caller belongs to another account.
 
 use crate::{
+    action::Action,
     condition_key::{ConditionValueSource, Key},
-    policy::{Effect, Policy, Statement},
-    principal::{Caller, Identity, PrincipalMatch},
+    limits::STEPS_PER_POLICY,
+    policy::{Effect, Policy, PreparedRequest, Statement},
+    principal::{Caller, Identity, NamedCaller, PrincipalMatch},
+    request_values::RequestValues,
     restore_point_tags,
+    wildcard::Text,
 };
 use bulkhead_model::AccountId;
-use std::borrow::Cow;
 
 /// The properties of a request that policies are evaluated against.
 pub struct AccessRequest<'r> {
@@ -22,6 +25,27 @@ pub struct AccessRequest<'r> {
     /// The account that the resource belongs to.
     pub resource_owner: AccountId,
     pub condition_values: &'r dyn ConditionValueSource,
+}
+
+/// One decision in progress.
+struct Evaluation<'r> {
+    caller: &'r Caller,
+    resource_owner: AccountId,
+    condition_values: &'r dyn ConditionValueSource,
+    prepared: PreparedRequest<'r>,
+}
+
+impl<'r> Evaluation<'r> {
+    fn new(request: &AccessRequest<'r>) -> Self {
+        let AccessRequest { caller, action, resource, resource_owner, condition_values } = *request;
+        let prepared = PreparedRequest {
+            caller: NamedCaller::new(caller),
+            action: Action::named(action),
+            resource: Text::new(resource),
+            values: RequestValues::new(condition_values),
+        };
+        Self { caller, resource_owner, condition_values, prepared }
+    }
 }
 
 /// The policies that apply to a request.
@@ -80,7 +104,7 @@ impl Decision {
 pub fn decide(request: &AccessRequest<'_>, policies: Policies<'_>) -> Decision {
     restore_point_tags::decide_for_all_tag_sets(
         request,
-        |request| decide_for_one_tag_set(request, policies),
+        |request| decide_for_one_tag_set(&Evaluation::new(request), policies),
         stricter_decision,
     )
 }
@@ -89,7 +113,7 @@ fn stricter_decision(a: Decision, b: Decision) -> Decision {
     if b.is_explicit_deny() || a.allowed && !b.allowed { b } else { a }
 }
 
-fn decide_for_one_tag_set(request: &AccessRequest<'_>, policies: Policies<'_>) -> Decision {
+fn decide_for_one_tag_set(request: &Evaluation<'_>, policies: Policies<'_>) -> Decision {
     let identity_policies = policies.identity.iter().enumerate().map(|(index, policy)| (Some(index), *policy));
     let resource_policy = policies.resource.map(|policy| (None, policy));
     if let Some((statement_ref, _)) = identity_policies
@@ -146,6 +170,7 @@ fn decide_for_one_tag_set(request: &AccessRequest<'_>, policies: Policies<'_>) -
 /// decision to the account's identity policies.
 pub fn decide_for_kms_key(request: &AccessRequest<'_>, policies: Policies<'_>) -> Decision {
     let decide_with_key_policy = |request: &AccessRequest<'_>| {
+        let request = &Evaluation::new(request);
         let decision = decide_for_one_tag_set(request, policies);
         let key_policy_allows =
             || policies.resource.is_some_and(|policy| find_statement(request, None, policy, Effect::Allow).is_some());
@@ -164,12 +189,12 @@ pub fn decide_for_kms_key(request: &AccessRequest<'_>, policies: Policies<'_>) -
 pub fn may_assume_role(request: &AccessRequest<'_>, policies: Policies<'_>) -> bool {
     restore_point_tags::decide_for_all_tag_sets(
         request,
-        |request| may_assume_for_one_tag_set(request, policies),
+        |request| may_assume_for_one_tag_set(&Evaluation::new(request), policies),
         bool::min,
     )
 }
 
-fn may_assume_for_one_tag_set(request: &AccessRequest<'_>, policies: Policies<'_>) -> bool {
+fn may_assume_for_one_tag_set(request: &Evaluation<'_>, policies: Policies<'_>) -> bool {
     let Some(trust_policy) = policies.resource else { return false };
     let identity_policy_matches =
         |effect| policies.identity.iter().any(|policy| find_statement(request, None, policy, effect).is_some());
@@ -188,7 +213,7 @@ fn may_assume_for_one_tag_set(request: &AccessRequest<'_>, policies: Policies<'_
 }
 
 /// Whether the caller's session policy rejects the request. Returns false if there is no session policy.
-fn is_blocked_by_session(request: &AccessRequest<'_>, policies: Policies<'_>) -> bool {
+fn is_blocked_by_session(request: &Evaluation<'_>, policies: Policies<'_>) -> bool {
     let Some(session) = policies.session else { return false };
     let session_policy_matches = |effect| find_statement(request, None, session, effect).is_some();
     session_policy_matches(Effect::Deny)
@@ -196,13 +221,14 @@ fn is_blocked_by_session(request: &AccessRequest<'_>, policies: Policies<'_>) ->
 }
 
 /// Whether the policy of a resource in the caller's own account explicitly grants the request to this session.
-fn grants_to_session(request: &AccessRequest<'_>, policy: Option<&Policy>) -> bool {
-    let AccessRequest { caller, action, resource, resource_owner: owner, condition_values: values } = request;
+fn grants_to_session(request: &Evaluation<'_>, policy: Option<&Policy>) -> bool {
+    let is_unknown = |key: &Key| request.condition_values.is_unknown(key);
     let allows = |statement: &Statement| {
         statement.effect == Effect::Allow
-            && statement.match_request(caller, action, resource, *values) == PrincipalMatch::Session
+            && statement.match_request(&request.prepared, &is_unknown) == PrincipalMatch::Session
     };
-    caller.account() == Some(*owner) && policy.is_some_and(|policy| policy.statements.iter().any(allows))
+    request.caller.account() == Some(request.resource_owner)
+        && policy.is_some_and(|policy| policy.statements.iter().any(allows))
 }
 
 fn make_decision(allow_reason: Option<DecisionReason>, deny_reason: DecisionReason) -> Decision {
@@ -212,39 +238,30 @@ fn make_decision(allow_reason: Option<DecisionReason>, deny_reason: DecisionReas
 /// Whether the thief of a node in another cell could be the caller, and could get access by stating a false address.
 /// The thief can be anonymous, or have the keys of that cell's accounts. A policy that names one of those accounts has
 /// chosen to trust it.
-fn may_have_forged_source_ip(request: &AccessRequest<'_>, policy: &Policy) -> bool {
+fn may_have_forged_source_ip(request: &Evaluation<'_>, policy: &Policy) -> bool {
     request.caller.account() != Some(request.resource_owner)
         && !request.condition_values.get(&Key::IsSourceIpUnverified).is_empty()
         && policy.statements.iter().any(Statement::has_principals)
-        && !policy.statements.iter().any(|statement| statement.allows_by_name(request.caller))
-}
-
-struct UnknownSourceIp<'v>(&'v dyn ConditionValueSource);
-
-impl ConditionValueSource for UnknownSourceIp<'_> {
-    fn get(&self, key: &Key) -> Vec<Cow<'_, str>> {
-        self.0.get(key)
-    }
-
-    fn is_unknown(&self, key: &Key) -> bool {
-        *key == Key::SourceIp || self.0.is_unknown(key)
-    }
+        && !policy.statements.iter().any(|statement| statement.allows_by_name(&request.prepared.caller))
 }
 
 /// Finds the applicable statement with this effect whose principal matches the caller most specifically.
 fn find_statement(
-    request: &AccessRequest<'_>,
+    request: &Evaluation<'_>,
     policy_index: Option<usize>,
     policy: &Policy,
     effect: Effect,
 ) -> Option<(StatementRef, PrincipalMatch)> {
-    let AccessRequest { caller, action, resource, condition_values: values, .. } = request;
-    let without_source_ip = UnknownSourceIp(*values);
-    let values = if may_have_forged_source_ip(request, policy) { &without_source_ip } else { *values };
+    let is_source_ip_unknown = may_have_forged_source_ip(request, policy);
+    let is_unknown =
+        |key: &Key| is_source_ip_unknown && *key == Key::SourceIp || request.condition_values.is_unknown(key);
+
+    // Each policy is searched once for each effect.
+    request.prepared.values.steps.add(STEPS_PER_POLICY / 2);
 
     let mut best = None;
     for (index, statement) in policy.statements.iter().enumerate().filter(|(_, statement)| statement.effect == effect) {
-        let principal_match = statement.match_request(caller, action, resource, values);
+        let principal_match = statement.match_request(&request.prepared, &is_unknown);
         if principal_match != PrincipalMatch::NoMatch
             && best.as_ref().is_none_or(|(_, best_match)| principal_match > *best_match)
         {

@@ -4,6 +4,8 @@ use crate::{
     AccessRequest, Caller, ConditionValueSource, Identity, Key, NoConditionValues, Policies, Policy, ValueType, decide,
     decide_for_kms_key, may_assume_role,
     pattern::{Pattern, PatternSyntax},
+    request_values::RequestValues,
+    wildcard::Text,
 };
 use bulkhead_fuzzing::Target;
 use bulkhead_model::AccountId;
@@ -113,7 +115,7 @@ fn fuzz_pattern(input: &[u8]) {
         return;
     };
     let _ = Pattern::parse(pattern, PatternSyntax { wildcards: true, variables: true })
-        .map(|parsed| parsed.matches(text, &AllKeysPresent));
+        .map(|parsed| parsed.matches(&Text::new(text), &RequestValues::new(&AllKeysPresent)));
     let tokens: Vec<char> = pattern.chars().collect();
     let characters: Vec<char> = text.chars().collect();
     if tokens.len().max(characters.len()) > PATTERN_CHARACTERS_MAX {
@@ -136,7 +138,7 @@ fn fuzz_pattern(input: &[u8]) {
 
     let parsed = Pattern::parse(pattern, PatternSyntax { wildcards: true, variables: false })
         .expect("any text is a valid pattern without variables");
-    assert_eq!(parsed.matches(text, &NoConditionValues), matched.last().copied());
+    assert_eq!(parsed.matches(&Text::new(text), &RequestValues::new(&NoConditionValues)), matched.last().copied());
 }
 
 #[cfg(test)]

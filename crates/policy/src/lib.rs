@@ -14,15 +14,18 @@ mod decide;
 mod document;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
+pub mod limits;
 pub mod minio;
 mod operator;
 mod pattern;
 mod policy;
 mod principal;
 mod principal_ids;
+mod request_values;
 mod resource;
 pub mod restore_point_tags;
 mod web_identity;
+mod wildcard;
 
 pub use action::{ActionTarget, READ_UNDO_LOG, action_names, find_action, matching_actions};
 pub use condition::parse_date;

@@ -1,26 +1,28 @@
 //! Text with wildcards and policy variables, such as `arn:aws:s3:::home/${aws:username}/*`.
 
-use crate::condition_key::{ConditionValueSource, Key, ValueType};
+use crate::{
+    condition_key::{Key, ValueType},
+    limits::STEPS_PER_KEY,
+    request_values::RequestValues,
+    wildcard::{self, Text, Token},
+};
+use std::mem;
 
 /// `*` matches any text and `?` any character. `${aws:username}` is replaced by the request's value, in which `*` and
 /// `?` match only themselves.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Pattern {
-    tokens: Vec<Token>,
+    /// Has an empty literal in the place of each variable. No other literal is empty.
+    tokens: Vec<Token<String>>,
+    variables: Vec<Variable>,
+    is_lowercase: bool,
 }
 
+/// `${key}`, or `${key, 'default'}`
 #[derive(Debug, Clone, PartialEq, Eq)]
-enum Token {
-    Char(char),
-    /// `?`
-    AnyChar,
-    /// `*`
-    AnyString,
-    /// `${key}`, or `${key, 'default'}`
-    Variable {
-        key: Key,
-        default: Option<String>,
-    },
+struct Variable {
+    key: Key,
+    default: Option<String>,
 }
 
 /// Which special syntax is enabled in a pattern.
@@ -37,102 +39,117 @@ impl Pattern {
     /// # Errors
     /// Returns the reason why `text` is not a valid pattern.
     pub fn parse(text: &str, syntax: PatternSyntax) -> Result<Self, String> {
-        let mut tokens = Vec::with_capacity(text.len());
+        let mut tokens = Vec::new();
+        let mut variables = Vec::new();
+        let mut literal = String::new();
         let mut rest = text;
         while let Some(first) = rest.chars().next() {
-            if syntax.variables
+            let token = if syntax.variables
                 && let Some(variable) = rest.strip_prefix("${")
             {
-                let (inner, remainder) =
-                    variable.split_once('}').ok_or_else(|| format!("{text:?} has a ${{ without a }}"))?;
-                tokens.push(variable_token(inner)?);
-                rest = remainder;
-                continue;
-            }
+                let inner;
+                (inner, rest) = variable.split_once('}').ok_or_else(|| format!("{text:?} has a ${{ without a }}"))?;
+                if let "*" | "?" | "$" = inner {
+                    literal.push_str(inner);
+                    continue;
+                }
+                variables.push(parse_variable(inner)?);
+                Token::Literal(String::new())
+            } else {
+                rest = &rest[first.len_utf8()..];
+                match first {
+                    '*' if syntax.wildcards => Token::AnyString,
+                    '?' if syntax.wildcards => Token::AnyChar,
+                    other => {
+                        literal.push(other);
+                        continue;
+                    }
+                }
+            };
 
-            tokens.push(match first {
-                '*' if syntax.wildcards => Token::AnyString,
-                '?' if syntax.wildcards => Token::AnyChar,
-                other => Token::Char(other),
-            });
-
-            rest = &rest[first.len_utf8()..];
+            tokens.extend((!literal.is_empty()).then(|| Token::Literal(mem::take(&mut literal))));
+            tokens.push(token);
         }
 
-        Ok(Self { tokens })
+        tokens.extend((!literal.is_empty()).then_some(Token::Literal(literal)));
+        Ok(Self { tokens, variables, is_lowercase: false })
     }
 
-    /// Converts the text to lower case. The variables stay unchanged, because the keys of object tags are
-    /// case-sensitive.
+    /// Converts the text, and the values that the variables will have, to lower case. The variables' keys stay
+    /// unchanged, because the keys of object tags are case-sensitive.
     #[must_use]
     pub fn into_lowercase(self) -> Self {
-        let mut tokens = Vec::with_capacity(self.tokens.len());
-        for group in self.tokens.chunk_by(|a, b| matches!((a, b), (Token::Char(_), Token::Char(_)))) {
-            match group {
-                [Token::Variable { key, default }] => {
-                    tokens
-                        .push(Token::Variable { key: key.clone(), default: default.as_deref().map(str::to_lowercase) });
-                }
-                [wildcard @ (Token::AnyChar | Token::AnyString)] => tokens.push(wildcard.clone()),
-                chars => tokens.extend(literal_prefix(chars).to_lowercase().chars().map(Token::Char)),
-            }
-        }
-        Self { tokens }
+        let tokens = self.tokens.iter().map(|token| token.map(|literal| literal.to_lowercase())).collect();
+        let to_lowercase =
+            |Variable { key, default }| Variable { key, default: default.as_deref().map(str::to_lowercase) };
+        Self { tokens, variables: self.variables.into_iter().map(to_lowercase).collect(), is_lowercase: true }
     }
 
     /// Whether `text` matches. `None` if a variable has no value in this request.
-    pub fn matches(&self, text: &str, values: &dyn ConditionValueSource) -> Option<bool> {
-        if !self.tokens.iter().any(|token| matches!(token, Token::Variable { .. })) {
-            return Some(glob_matches(&self.tokens, text));
+    pub fn matches(&self, text: &Text<'_>, values: &RequestValues<'_>) -> Option<bool> {
+        let steps = &values.steps;
+        if self.variables.is_empty() {
+            return Some(wildcard::matches(&self.tokens, text, steps));
         }
 
-        let mut tokens = Vec::with_capacity(self.tokens.len());
-        for token in &self.tokens {
-            let Token::Variable { key, default } = token else {
-                tokens.push(token.clone());
-                continue;
-            };
-            let value =
-                values.get(key).into_iter().next().map(|value| value.into_owned()).or_else(|| default.clone())?;
-            tokens.extend(value.chars().map(Token::Char));
+        let mut lookups = Vec::with_capacity(self.variables.len());
+        for Variable { key, default } in &self.variables {
+            let key_values = values.get(key);
+            if key_values.is_empty() && default.is_none() {
+                return None;
+            }
+            lookups.push((key_values, default.as_deref().unwrap_or_default()));
         }
 
-        Some(glob_matches(&tokens, text))
+        let replacements = lookups.iter().map(|(key_values, default)| match key_values.first() {
+            Some(value) if self.is_lowercase => value.lowercase(steps).as_str(),
+            Some(value) => value.as_str(),
+            None => *default,
+        });
+        Some(wildcard::matches(&self.substitute(replacements, String::as_str), text, steps))
+    }
+
+    /// The most steps that [`Self::matches`] takes for a text of at most this size.
+    pub fn steps_max(&self, text_bytes: usize) -> u64 {
+        let sizes = self
+            .variables
+            .iter()
+            .map(|Variable { key, default }| key.value_bytes_max().max(default.as_ref().map_or(0, String::len)));
+        self.variables.len() as u64 * STEPS_PER_KEY
+            + wildcard::steps_max(&self.substitute(sizes, String::len), text_bytes)
+    }
+
+    /// Returns the tokens with each literal converted, and with a replacement for each variable.
+    fn substitute<'p, T>(
+        &'p self,
+        mut replacements: impl Iterator<Item = T>,
+        convert: impl Fn(&'p String) -> T,
+    ) -> Vec<Token<T>> {
+        let mut replace = |literal: &'p String| match literal.is_empty() {
+            true => replacements.next().expect("each empty literal has a variable"),
+            false => convert(literal),
+        };
+        self.tokens.iter().map(|token| token.map(&mut replace)).collect()
     }
 
     /// The condition keys that the pattern's variables refer to.
     pub fn condition_keys(&self) -> impl Iterator<Item = &Key> {
-        self.tokens.iter().filter_map(|token| match token {
-            Token::Variable { key, .. } => Some(key),
-            Token::Char(_) | Token::AnyChar | Token::AnyString => None,
-        })
+        self.variables.iter().map(|variable| &variable.key)
     }
 
     /// The text before the first wildcard or variable.
-    pub fn literal_prefix(&self) -> String {
-        literal_prefix(&self.tokens)
+    pub fn literal_prefix(&self) -> &str {
+        self.tokens.first().and_then(Token::literal).map_or("", String::as_str)
     }
 
     /// Whether the pattern has a wildcard or a variable.
     pub fn has_wildcard_or_variable(&self) -> bool {
-        self.tokens.iter().any(|token| !matches!(token, Token::Char(_)))
+        !self.variables.is_empty() || self.tokens.iter().any(|token| token.literal().is_none())
     }
-}
-
-fn literal_prefix(tokens: &[Token]) -> String {
-    let literal = |token: &Token| match token {
-        Token::Char(char) => Some(*char),
-        Token::AnyChar | Token::AnyString | Token::Variable { .. } => None,
-    };
-    tokens.iter().map_while(literal).collect()
 }
 
 /// Parses the contents of `${…}`.
-fn variable_token(inner: &str) -> Result<Token, String> {
-    if let "*" | "?" | "$" = inner {
-        return Ok(Token::Char(inner.chars().next().unwrap_or('$')));
-    }
-
+fn parse_variable(inner: &str) -> Result<Variable, String> {
     let (name, default) = match inner.split_once(',') {
         None => (inner.trim(), None),
         Some((name, default)) => {
@@ -144,47 +161,16 @@ fn variable_token(inner: &str) -> Result<Token, String> {
     };
 
     match Key::parse(name) {
-        Some(key) if key.value_type() != ValueType::TextList => Ok(Token::Variable { key, default }),
+        Some(key) if key.value_type() != ValueType::TextList => Ok(Variable { key, default }),
         Some(_) => Err(format!("{name} has several values and cannot be a variable")),
         None => Err(format!("unknown policy variable {name}")),
-    }
-}
-
-/// Matches from left to right. On a mismatch, backtracks so that the last `*` consumes one more character.
-fn glob_matches(tokens: &[Token], text: &str) -> bool {
-    let mut token_index = 0;
-    let mut rest = text.chars();
-    let mut last_star = None;
-    loop {
-        match (tokens.get(token_index), rest.clone().next()) {
-            (Some(Token::AnyString), _) => {
-                token_index += 1;
-                last_star = Some((token_index, rest.clone()));
-            }
-            (Some(Token::AnyChar), Some(_)) => {
-                token_index += 1;
-                rest.next();
-            }
-            (Some(Token::Char(expected)), Some(actual)) if *expected == actual => {
-                token_index += 1;
-                rest.next();
-            }
-            (None, None) => return true,
-            (_, _) => {
-                let Some((resume_index, resume_text)) = &mut last_star else { return false };
-                if resume_text.next().is_none() {
-                    return false;
-                }
-                token_index = *resume_index;
-                rest = resume_text.clone();
-            }
-        }
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::ConditionValueSource;
     use std::borrow::Cow;
 
     struct UsernameOnlyValues;
@@ -197,7 +183,9 @@ mod tests {
 
     fn matches(pattern: &str, text: &str) -> Option<bool> {
         let syntax = PatternSyntax { wildcards: true, variables: true };
-        Pattern::parse(pattern, syntax).expect("a pattern").matches(text, &UsernameOnlyValues)
+        Pattern::parse(pattern, syntax)
+            .expect("a pattern")
+            .matches(&Text::new(text), &RequestValues::new(&UsernameOnlyValues))
     }
 
     #[test]
@@ -213,6 +201,8 @@ mod tests {
             ("home/${aws:username}/*", "home/bob/x", false),
             ("${*}${?}${$}", "*?$", true),
             ("${*}", "a", false),
+            ("*/${aws:username}${aws:UserAgent, ''}?/*", "a/b*b/b*b€/", true),
+            ("*/${aws:username}${aws:UserAgent, ''}?/*", "a/b*b/bob€/", false),
             ("${aws:UserAgent, 'none'}", "none", true),
         ] {
             assert_eq!(matches(pattern, text), Some(expected), "{pattern} {text}");
@@ -232,6 +222,6 @@ mod tests {
         }
 
         let literal = Pattern::parse("${x", PatternSyntax { wildcards: false, variables: false }).expect("all literal");
-        assert_eq!((literal.literal_prefix().as_str(), literal.has_wildcard_or_variable()), ("${x", false));
+        assert_eq!((literal.literal_prefix(), literal.has_wildcard_or_variable()), ("${x", false));
     }
 }

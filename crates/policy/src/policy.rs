@@ -1,18 +1,22 @@
 //! Parses IAM policies into statements, and checks what each kind of policy may contain.
 
 use crate::{
-    action::{ActionSet, ActionTarget, READ_UNDO_LOG},
+    action::{Action, ActionSet, ActionTarget, READ_UNDO_LOG},
     condition::Condition,
-    condition_key::{ConditionValueSource, Key},
+    condition_key::Key,
     document::{self, Document, Principals, StringList},
+    limits::{LOCKOUT_STEPS_MAX, POLICY_STEPS_MAX, STEPS_PER_POLICY, STEPS_PER_PRINCIPAL, STEPS_PER_STATEMENT},
     principal::{
-        Caller, LOG_DELIVERY_PRINCIPAL, NotifyingService, Principal, PrincipalMatch, REPLICATION_PRINCIPAL,
-        not_principal_exempts,
+        Caller, LOG_DELIVERY_PRINCIPAL, NamedCaller, NotifyingService, Principal, PrincipalMatch,
+        REPLICATION_PRINCIPAL, not_principal_exempts,
     },
     principal_ids::id_from_pair,
+    request_values::RequestValues,
     resource::Resource,
+    wildcard::Text,
 };
 use bulkhead_s3::messaging::MessagingService;
+use std::collections::BTreeSet;
 
 /// The reason why a document is not a valid policy of its kind.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -30,6 +34,17 @@ pub enum Effect {
 pub struct Policy {
     pub(crate) statements: Vec<Statement>,
     document: Box<str>,
+    /// The keys that conditions and variables refer to, each once.
+    condition_keys: Vec<Key>,
+    steps_max: u64,
+}
+
+/// A request in the form in which statements are matched against it during one decision.
+pub(crate) struct PreparedRequest<'r> {
+    pub caller: NamedCaller<'r>,
+    pub action: Action,
+    pub resource: Text<'r>,
+    pub values: RequestValues<'r>,
 }
 
 /// The kind of entity to which a policy is attached.
@@ -131,7 +146,33 @@ impl Policy {
                 .map_err(|reason| InvalidPolicy(format!("statement {name}: {reason}")))
         });
 
-        Ok(Self { statements: statements.collect::<Result<_, _>>()?, document: document.into() })
+        let statements: Vec<_> = statements.collect::<Result<_, _>>()?;
+        let distinct_keys: BTreeSet<_> = statements.iter().flat_map(Statement::condition_keys).collect();
+        let condition_keys: Vec<_> = distinct_keys.into_iter().cloned().collect();
+
+        let statement_steps: Vec<_> = statements.iter().map(Statement::steps_max).collect();
+        let steps_for_action = |action| -> u64 {
+            let pairs = statements.iter().zip(&statement_steps);
+            pairs.filter(|(statement, _)| statement.applies_to(action)).map(|(_, steps)| steps).sum()
+        };
+        let steps_max = STEPS_PER_POLICY
+            + statements.len() as u64 * STEPS_PER_STATEMENT
+            + condition_keys.iter().map(Key::first_use_steps).sum::<u64>()
+            + Action::all().map(steps_for_action).max().unwrap_or(0);
+
+        Ok(Self { statements, document: document.into(), condition_keys, steps_max })
+    }
+
+    /// The most [steps](crate::limits) that evaluating the policy takes, for its most expensive action and the longest
+    /// keys, headers and tags. Reading the request's values is not included, because all policies share that work.
+    pub fn steps_max(&self) -> u64 {
+        self.steps_max
+    }
+
+    /// Whether the policy is one short denial of all actions, which disables a user or revokes sessions.
+    pub fn is_lockout(&self) -> bool {
+        let denies_all = |statement: &Statement| statement.effect == Effect::Deny && statement.actions.contains_all();
+        self.steps_max <= LOCKOUT_STEPS_MAX && matches!(&self.statements[..], [statement] if denies_all(statement))
     }
 
     /// The document that the policy was read from.
@@ -139,12 +180,20 @@ impl Policy {
         &self.document
     }
 
-    /// Applies the stricter rule for new policies: `NotPrincipal` is allowed only with `Deny` in a bucket or key
-    /// policy. Other uses are still evaluated in policies that older builds have stored.
+    /// Applies the stricter rules for new policies: they may need at most [`POLICY_STEPS_MAX`], and `NotPrincipal` is
+    /// allowed only with `Deny` in a bucket or key policy. Policies that older builds have stored are still evaluated.
     ///
     /// # Errors
-    /// The first statement that breaks the rule.
+    /// The first rule that is broken.
     pub fn check_rules_for_new_policy(&self) -> Result<(), InvalidPolicy> {
+        if self.steps_max > POLICY_STEPS_MAX {
+            return Err(InvalidPolicy(format!(
+                "checking a request could take {} steps, and at most {POLICY_STEPS_MAX} are allowed; use fewer \
+                 patterns with text between two *, or fewer conditions on tags",
+                self.steps_max
+            )));
+        }
+
         let misuses_not_principal = |statement: &Statement| {
             let is_inverted = statement.principals.as_ref().is_some_and(|principals| principals.inverted);
             is_inverted && (statement.effect == Effect::Allow || statement.resources.is_none())
@@ -169,14 +218,13 @@ impl Policy {
 
     /// The keys that conditions and variables refer to.
     pub fn condition_keys(&self) -> impl Iterator<Item = &Key> {
-        self.statements.iter().flat_map(Statement::condition_keys)
+        self.condition_keys.iter()
     }
 
     /// Whether a statement allows the action, on any resource and under any conditions.
     pub fn may_allow(&self, action: &str) -> bool {
-        self.statements
-            .iter()
-            .any(|statement| statement.effect == Effect::Allow && statement.actions.applies_to(action, false))
+        let action = Action::named(action);
+        self.statements.iter().any(|statement| statement.effect == Effect::Allow && statement.applies_to(action))
     }
 
     /// Whether one statement denies every action on every resource, without conditions.
@@ -297,23 +345,34 @@ impl Statement {
         Ok(Self { sid: raw.sid, effect, principals, actions, resources, conditions })
     }
 
+    fn applies_to(&self, action: Action) -> bool {
+        self.actions.applies_to(action, self.effect == Effect::Deny)
+    }
+
+    fn principal_steps(&self) -> u64 {
+        self.principals.as_ref().map_or(0, |principals| principals.items.len() as u64 * STEPS_PER_PRINCIPAL)
+    }
+
+    /// The most steps that [`Self::match_request`] takes for an action of this statement.
+    fn steps_max(&self) -> u64 {
+        let resources = self.resources.iter().flat_map(|resources| &resources.items).map(Resource::steps_max);
+        self.principal_steps() + resources.chain(self.conditions.iter().map(Condition::steps_max)).sum::<u64>()
+    }
+
     /// How specifically the statement's principal matches the caller, or `NoMatch` if the statement does not apply to
-    /// this request.
-    pub fn match_request(
-        &self,
-        caller: &Caller,
-        action: &str,
-        resource: &str,
-        values: &dyn ConditionValueSource,
-    ) -> PrincipalMatch {
+    /// this request. `is_unknown` tells whether a key may have a value that cannot be determined.
+    pub fn match_request(&self, request: &PreparedRequest<'_>, is_unknown: &dyn Fn(&Key) -> bool) -> PrincipalMatch {
+        let PreparedRequest { caller, action, resource, values } = request;
         let is_deny = self.effect == Effect::Deny;
-        if !self.actions.applies_to(action, is_deny) {
+        values.steps.add(STEPS_PER_STATEMENT);
+        if !self.applies_to(*action) {
             return PrincipalMatch::NoMatch;
         }
 
-        let is_calling_service = |principal: &Principal| match (principal, caller) {
+        values.steps.add(self.principal_steps());
+        let is_calling_service = |principal: &Principal| match (principal, caller.caller) {
             (Principal::NotifyingService(service), Caller::Service(_)) => {
-                values.get(&Key::PrincipalServiceName) == [service.principal_name()]
+                matches!(&*values.get(&Key::PrincipalServiceName), [name] if name.as_str() == service.principal_name())
             }
             _ => false,
         };
@@ -337,16 +396,24 @@ impl Statement {
             // must also allow the action. Older builds have stored such policies.
             Some(InvertibleList { inverted: true, .. }) if self.resources.is_none() && self.effect == Effect::Allow => {
                 caller
+                    .caller
                     .account()
                     .map_or(PrincipalMatch::NoMatch, |account| Principal::Account(account).match_caller(caller))
             }
             Some(InvertibleList { inverted: true, .. }) => PrincipalMatch::Direct,
         };
 
+        let holds = |condition: &Condition| {
+            if condition.keys().any(is_unknown) { is_deny } else { condition.holds(values, is_deny) }
+        };
+
         // If a policy variable has no value, an `Allow` statement must not apply, and a `Deny` must not be bypassed.
         let applies = principal_match != PrincipalMatch::NoMatch
-            && self.resources.as_ref().is_none_or(|resources| resources.matches_arn(resource, values, is_deny))
-            && self.conditions.iter().all(|condition| condition.holds(values, is_deny));
+            && self
+                .resources
+                .as_ref()
+                .is_none_or(|resources| resources.matches_arn(resource, values, is_unknown, is_deny))
+            && self.conditions.iter().all(holds);
         if applies { principal_match } else { PrincipalMatch::NoMatch }
     }
 
@@ -356,7 +423,7 @@ impl Statement {
     }
 
     /// Whether this is an `Allow` statement that lists the caller or its account, and not just everyone.
-    pub(crate) fn allows_by_name(&self, caller: &Caller) -> bool {
+    pub(crate) fn allows_by_name(&self, caller: &NamedCaller<'_>) -> bool {
         let mut principals = self.principals.iter().filter(|list| !list.inverted).flat_map(|list| &list.items);
         self.effect == Effect::Allow
             && principals
@@ -390,13 +457,18 @@ impl Statement {
 impl InvertibleList<Resource> {
     /// Whether the list matches the ARN. If the result depends on a variable without a value, only an inverted list in
     /// a `Deny` statement (`is_deny`) matches.
-    fn matches_arn(&self, arn: &str, values: &dyn ConditionValueSource, is_deny: bool) -> bool {
+    fn matches_arn(
+        &self,
+        arn: &Text<'_>,
+        values: &RequestValues<'_>,
+        is_unknown: &dyn Fn(&Key) -> bool,
+        is_deny: bool,
+    ) -> bool {
         let mut result = Some(false);
         for resource in &self.items {
             // If a variable's value is unknown, assume the value that gives the caller less access.
-            let is_unknown = resource.condition_keys().any(|key| values.is_unknown(key));
-            let matches = if is_unknown {
-                Some(is_deny != self.inverted && resource.matches_literal_prefix(arn))
+            let matches = if resource.condition_keys().any(is_unknown) {
+                Some(is_deny != self.inverted && resource.matches_literal_prefix(arn.as_str()))
             } else {
                 resource.matches(arn, values)
             };

@@ -3,7 +3,7 @@
 use crate::{condition_key::Key, web_identity::WebIdentity};
 use bulkhead_model::AccountId;
 use serde::{Deserialize, Serialize};
-use std::sync::Arc;
+use std::{cell::OnceCell, sync::Arc};
 
 /// The service principal of access log delivery.
 pub const LOG_DELIVERY_PRINCIPAL: &str = "logging.s3.amazonaws.com";
@@ -146,6 +146,29 @@ impl Identity {
     }
 }
 
+/// A caller, and the names by which principals can refer to it. Each name is computed only once for all principals.
+pub struct NamedCaller<'c> {
+    pub caller: &'c Caller,
+    canonical_id: OnceCell<String>,
+    arn: OnceCell<String>,
+    principal_arn: OnceCell<String>,
+    user_id: OnceCell<Option<String>>,
+    principal_id: OnceCell<Option<String>>,
+}
+
+impl<'c> NamedCaller<'c> {
+    pub fn new(caller: &'c Caller) -> Self {
+        Self {
+            caller,
+            canonical_id: OnceCell::new(),
+            arn: OnceCell::new(),
+            principal_arn: OnceCell::new(),
+            user_id: OnceCell::new(),
+            principal_id: OnceCell::new(),
+        }
+    }
+}
+
 /// How specifically a statement's principal matches a caller, from least to most specific.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum PrincipalMatch {
@@ -229,14 +252,15 @@ impl Principal {
     }
 
     /// How specifically this principal matches `caller`.
-    pub fn match_caller(&self, caller: &Caller) -> PrincipalMatch {
+    pub fn match_caller(&self, caller: &NamedCaller<'_>) -> PrincipalMatch {
         if *self == Self::Everyone {
             return PrincipalMatch::Direct;
         }
 
-        let identity = match caller {
+        let identity = match caller.caller {
             Caller::Authenticated(identity) => identity,
-            Caller::WebIdentity(web_identity) if *self == Self::IdentityProvider(web_identity.provider_arn.clone()) => {
+            Caller::WebIdentity(web_identity) if matches!(self, Self::IdentityProvider(arn) if *arn == web_identity.provider_arn) =>
+            {
                 return PrincipalMatch::Direct;
             }
             Caller::Service(_) if matches!(self, Self::LogDelivery | Self::Replication) => {
@@ -246,23 +270,23 @@ impl Principal {
         };
 
         match identity {
-            Identity::Session { .. } | Identity::Federated { .. } if self.is_identity_itself(identity) => {
+            Identity::Session { .. } | Identity::Federated { .. } if self.is_identity_itself(identity, caller) => {
                 PrincipalMatch::Session
             }
-            _ if self.is_identity_itself(identity) || self.is_role_or_identity_itself(identity) => {
+            _ if self.is_identity_itself(identity, caller) || self.is_role_or_identity_itself(identity, caller) => {
                 PrincipalMatch::Direct
             }
-            Identity::Root(_) if self.is_account(identity) => PrincipalMatch::Direct,
-            _ if self.is_account(identity) => PrincipalMatch::ByAccount,
+            Identity::Root(_) if self.is_account(identity, caller) => PrincipalMatch::Direct,
+            _ if self.is_account(identity, caller) => PrincipalMatch::ByAccount,
             _ => PrincipalMatch::NoMatch,
         }
     }
 
     /// Whether this is the account of `identity`.
-    fn is_account(&self, identity: &Identity) -> bool {
+    fn is_account(&self, identity: &Identity, names: &NamedCaller<'_>) -> bool {
         match self {
             Self::Account(account) => *account == identity.account(),
-            Self::CanonicalUser(id) => *id == identity.account().canonical_id(),
+            Self::CanonicalUser(id) => id == names.canonical_id.get_or_init(|| identity.account().canonical_id()),
             Self::Everyone
             | Self::Arn(_)
             | Self::Id(_)
@@ -274,10 +298,10 @@ impl Principal {
     }
 
     /// Whether this is the ARN or the id of `identity` itself.
-    fn is_identity_itself(&self, identity: &Identity) -> bool {
+    fn is_identity_itself(&self, identity: &Identity, names: &NamedCaller<'_>) -> bool {
         match self {
-            Self::Arn(arn) => *arn == identity.arn(),
-            Self::Id(id) => identity.user_id().as_ref() == Some(id),
+            Self::Arn(arn) => arn == names.arn.get_or_init(|| identity.arn()),
+            Self::Id(id) => names.user_id.get_or_init(|| identity.user_id()).as_ref() == Some(id),
             Self::Everyone
             | Self::Account(_)
             | Self::CanonicalUser(_)
@@ -289,10 +313,10 @@ impl Principal {
     }
 
     /// Whether this is the ARN or the id of the role of `identity`, or of `identity` itself if it has no role.
-    fn is_role_or_identity_itself(&self, identity: &Identity) -> bool {
+    fn is_role_or_identity_itself(&self, identity: &Identity, names: &NamedCaller<'_>) -> bool {
         match self {
-            Self::Arn(arn) => *arn == identity.principal_arn(),
-            Self::Id(id) => identity.principal_id().as_ref() == Some(id),
+            Self::Arn(arn) => arn == names.principal_arn.get_or_init(|| identity.principal_arn()),
+            Self::Id(id) => names.principal_id.get_or_init(|| identity.principal_id()).as_ref() == Some(id),
             Self::Everyone
             | Self::Account(_)
             | Self::CanonicalUser(_)
@@ -306,18 +330,18 @@ impl Principal {
 
 /// Whether a `NotPrincipal` list exempts `caller`. It must list the caller itself, its role if it has one, and its
 /// account.
-pub fn not_principal_exempts(principals: &[Principal], caller: &Caller) -> bool {
+pub fn not_principal_exempts(principals: &[Principal], caller: &NamedCaller<'_>) -> bool {
     if principals.contains(&Principal::Everyone) {
         return true;
     }
 
-    let Caller::Authenticated(identity) = caller else {
-        return matches!(caller, Caller::Service(_))
+    let Caller::Authenticated(identity) = caller.caller else {
+        return matches!(caller.caller, Caller::Service(_))
             && principals.iter().any(|principal| principal.match_caller(caller) == PrincipalMatch::Direct);
     };
 
-    let any_principal = |predicate: fn(&Principal, &Identity) -> bool| {
-        principals.iter().any(|principal| predicate(principal, identity))
+    let any_principal = |predicate: fn(&Principal, &Identity, &NamedCaller<'_>) -> bool| {
+        principals.iter().any(|principal| predicate(principal, identity, caller))
     };
     let lists_identity =
         || any_principal(Principal::is_identity_itself) && any_principal(Principal::is_role_or_identity_itself);
@@ -353,7 +377,7 @@ mod tests {
             ("arn:aws:iam::100000000000:user/bob AIDA2", PrincipalMatch::NoMatch),
             ("arn:aws:iam::100000000001:root", PrincipalMatch::NoMatch),
         ] {
-            assert_eq!(Principal::parse(text).expect(text).match_caller(&bob()), expected, "{text}");
+            assert_eq!(Principal::parse(text).expect(text).match_caller(&NamedCaller::new(&bob())), expected, "{text}");
         }
 
         for invalid in
@@ -362,7 +386,10 @@ mod tests {
             assert!(Principal::parse(invalid).is_err(), "{invalid}");
         }
 
-        assert_eq!(Principal::Account(account(0)).match_caller(&Caller::Anonymous), PrincipalMatch::NoMatch);
+        assert_eq!(
+            Principal::Account(account(0)).match_caller(&NamedCaller::new(&Caller::Anonymous)),
+            PrincipalMatch::NoMatch
+        );
     }
 
     #[test]
@@ -385,7 +412,11 @@ mod tests {
             ("arn:aws:sts::100000000000:assumed-role/reader/s1 AROA2:s1", PrincipalMatch::NoMatch),
             ("arn:aws:sts::100000000000:assumed-role/reader/s1 AROA1:s2", PrincipalMatch::NoMatch),
         ] {
-            assert_eq!(Principal::parse(name).expect(name).match_caller(&session), expected, "{name}");
+            assert_eq!(
+                Principal::parse(name).expect(name).match_caller(&NamedCaller::new(&session)),
+                expected,
+                "{name}"
+            );
         }
     }
 
@@ -417,7 +448,10 @@ mod tests {
         ] {
             let principal = principal.expect("a principal");
             assert_eq!(
-                (principal.match_caller(&federated), principal.match_caller(&web_identity)),
+                (
+                    principal.match_caller(&NamedCaller::new(&federated)),
+                    principal.match_caller(&NamedCaller::new(&web_identity))
+                ),
                 (expected_for_federated_user, expected_for_web_identity),
                 "{principal:?}"
             );
@@ -429,10 +463,10 @@ mod tests {
         let user = Principal::Arn("arn:aws:iam::100000000000:user/bob".into());
         let root = Principal::Account(account(0));
         assert!(
-            !not_principal_exempts(std::slice::from_ref(&user), &bob())
-                && !not_principal_exempts(std::slice::from_ref(&root), &bob())
+            !not_principal_exempts(std::slice::from_ref(&user), &NamedCaller::new(&bob()))
+                && !not_principal_exempts(std::slice::from_ref(&root), &NamedCaller::new(&bob()))
         );
-        assert!(not_principal_exempts(&[user, root.clone()], &bob()));
-        assert!(not_principal_exempts(&[root], &Caller::Authenticated(Identity::Root(account(0)))));
+        assert!(not_principal_exempts(&[user, root.clone()], &NamedCaller::new(&bob())));
+        assert!(not_principal_exempts(&[root], &NamedCaller::new(&Caller::Authenticated(Identity::Root(account(0))))));
     }
 }

@@ -2,8 +2,11 @@
 
 use crate::{
     action::ActionTarget,
-    condition_key::{ConditionValueSource, Key},
+    condition_key::Key,
+    limits::RESOURCE_BYTES_MAX,
     pattern::{Pattern, PatternSyntax},
+    request_values::RequestValues,
+    wildcard::Text,
 };
 use bulkhead_s3::messaging::MessagingService;
 
@@ -85,7 +88,7 @@ impl Resource {
 
     /// Whether the ARN begins with the text before the first wildcard or variable.
     pub fn matches_literal_prefix(&self, arn: &str) -> bool {
-        arn.starts_with(&self.pattern.literal_prefix())
+        arn.starts_with(self.pattern.literal_prefix())
     }
 
     /// Whether this is the bucket, or objects in it.
@@ -109,8 +112,13 @@ impl Resource {
     }
 
     /// Whether the resource matches this ARN. `None` if a variable has no value.
-    pub fn matches(&self, arn: &str, values: &dyn ConditionValueSource) -> Option<bool> {
+    pub fn matches(&self, arn: &Text<'_>, values: &RequestValues<'_>) -> Option<bool> {
         self.pattern.matches(arn, values)
+    }
+
+    /// The most steps that [`Self::matches`] takes.
+    pub fn steps_max(&self) -> u64 {
+        self.pattern.steps_max(RESOURCE_BYTES_MAX)
     }
 }
 

@@ -104,6 +104,10 @@ impl ConditionValueSource for RestorePointTagOverlay<'_> {
         self.prefix.and(restore_point_values).unwrap_or_else(|| self.values.get(key))
     }
 
+    fn record_steps(&self, steps: u64) {
+        self.values.record_steps(steps);
+    }
+
     fn is_unknown(&self, key: &Key) -> bool {
         self.values.is_unknown(key)
             || self

@@ -18,6 +18,7 @@ use super::{
     codel::CoDel,
     concurrency_limit::{ConcurrencyLimit, StageKind},
     cost::Cost,
+    debts::Debts,
     queue::{CapacityStatus, EnqueueResult, FairQueue, Priority, QueuePosition, QueuedWork},
     top_accounts::{AccountAdmissionStats, TopAccounts},
 };
@@ -117,6 +118,7 @@ struct State {
     /// The units of the concurrency limit that are held, in total and by account. Accounts that hold none are absent.
     held_units: u64,
     held_units_by_account: HashMap<AccountId, u64>,
+    debts: Debts,
     top_accounts: TopAccounts,
     rejection_counts: [u64; 3],
     /// The number of requests rejected before they reached the gate, by the account limit that they exceeded.
@@ -227,6 +229,7 @@ impl AdmissionGate {
             codel: CoDel::default(),
             held_units: 0,
             held_units_by_account: HashMap::new(),
+            debts: Debts::default(),
             top_accounts: TopAccounts::new(now),
             rejection_counts: [0; 3],
             over_limit_counts: BTreeMap::new(),
@@ -348,6 +351,16 @@ impl AdmissionGate {
         }
     }
 
+    /// Charges an account for work that has already been done. Its following requests pay for it.
+    pub fn charge(&self, account: AccountId, units: u64) {
+        if self.0.enabled && units > 0 {
+            let now = self.now();
+            let mut state = self.0.state.lock();
+            state.debts.add(account, units);
+            state.top_accounts.record_charge(now, account, units, Duration::ZERO);
+        }
+    }
+
     /// Records how long a whole request took, excluding time spent waiting for the client.
     pub fn record_latency(&self, class: CallClass, cost: Cost, latency: Duration) {
         if let Some(kind) = StageKind::for_request(class, cost) {
@@ -448,11 +461,14 @@ impl Shared {
         }
     }
 
-    fn enqueue(shared: &Arc<Self>, queued_work: QueuedWork, waiter: Waiter) -> Option<QueuePosition> {
+    fn enqueue(shared: &Arc<Self>, mut queued_work: QueuedWork, waiter: Waiter) -> Option<QueuePosition> {
         let now = waiter.queued_at;
         let mut state = shared.state.lock();
-        if queued_work.priority == Priority::NewRequest && state.is_quiet_beside_others(queued_work.account) {
-            state.busy_share.record_quiet_request(now);
+        if queued_work.priority == Priority::NewRequest {
+            queued_work.cost += state.debts.take_instalment(queued_work.account);
+            if state.is_quiet_beside_others(queued_work.account) {
+                state.busy_share.record_quiet_request(now);
+            }
         }
 
         let (position, evicted) = match state.queue.try_enqueue(queued_work, waiter) {

@@ -53,6 +53,21 @@ async fn admit_request(gate: &AdmissionGate, cost: u64) -> Arc<AdmittedRequest> 
 }
 
 #[tokio::test(start_paused = true)]
+async fn steps_of_a_request_are_paid_by_the_next_requests_of_its_account() {
+    use bulkhead_cell_limits::STEPS_PER_UNIT;
+    let gate = new_gate();
+    let held_units = async |account| gate.admit(new_request(&gate, account, 1)).await.expect("capacity").units;
+
+    let request = admit_request(&gate, 1).await;
+    request.charge_steps(STEPS_PER_UNIT - 1);
+    assert_eq!(held_units(1).await, 1);
+
+    request.charge_steps((STAGE_UNITS_MAX + 2) * STEPS_PER_UNIT + 1);
+    assert_eq!(held_units(2).await, 1);
+    assert_eq!([held_units(1).await, held_units(1).await, held_units(1).await], [STAGE_UNITS_MAX, 4, 1]);
+}
+
+#[tokio::test(start_paused = true)]
 async fn admitted_request_holds_its_cost_until_dropped() {
     let gate = new_gate();
     let first = gate.admit(new_request(&gate, 1, 10)).await.expect("the gate has capacity");

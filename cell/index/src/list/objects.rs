@@ -7,6 +7,7 @@ use crate::{
     record::{BucketId, ObjectHead},
     storage_class::StorageClass,
 };
+use bulkhead_cell_limits::undo::SKIPPED_KEYS_PER_STAGE_MAX;
 use bulkhead_raft_store::{StateReader, StoreError};
 
 /// Which objects to list.
@@ -37,6 +38,8 @@ pub struct ListPage {
     pub common_prefixes: Vec<String>,
     /// The last key or common prefix of the page, when more follow.
     pub next_marker: Option<String>,
+    /// Whether a listing of the past has stopped at `next_marker` before the page was full, after skipping many keys.
+    pub is_interrupted: bool,
     /// The number of index entries that were visited to produce the page.
     pub visited_entries: u64,
 }
@@ -60,12 +63,33 @@ pub fn list_objects<R: StateReader + ?Sized>(
     page.visited_entries += 1;
 
     let mut next_marker = None;
+    let mut skipped_count = 0;
     while let Some((key, value)) = entry_with_prefix(&*cursor, &bucket_prefix) {
         if !key.starts_with(query.prefix.as_bytes()) {
             break;
         }
 
-        if page.objects.len() + page.common_prefixes.len() == query.max_keys {
+        let is_full = page.objects.len() + page.common_prefixes.len() == query.max_keys;
+
+        // In a view of the past, this key had no object.
+        if value.is_empty() {
+            skipped_count += 1;
+            page.visited_entries += 1;
+            if skipped_count >= SKIPPED_KEYS_PER_STAGE_MAX {
+                // The next page would skip the keys below a marker that is a common prefix.
+                let key = keys::objects::parse_key(key)?;
+                if !grouper.is_common_prefix(&key) {
+                    page.is_interrupted = !is_full;
+                    page.next_marker = next_marker.or(Some(key));
+                    break;
+                }
+            }
+
+            cursor.advance()?;
+            continue;
+        }
+
+        if is_full {
             page.next_marker = next_marker;
             break;
         }

@@ -116,6 +116,13 @@ pub fn pattern_covers(wide: &str, narrow: &str) -> bool {
         return wide == narrow;
     }
 
+    // Most pairs differ before the first wildcard or after the last, which can be tested without splitting them.
+    let (literal_start, wide) = wide.split_at(wide.find(['*', '?', '$']).unwrap_or(0));
+    let literal_end = wide.rsplit(['*', '?', '}']).next().unwrap_or_default();
+    narrow.strip_prefix(literal_start).is_some_and(|narrow| narrow.ends_with(literal_end) && tokens_cover(wide, narrow))
+}
+
+fn tokens_cover(wide: &str, narrow: &str) -> bool {
     let covers = |part: &[&str], tokens: &[&str]| {
         let is_character = |token: &str| token != "*" && !token.starts_with(VARIABLE_PREFIX);
         part.len() == tokens.len()
@@ -209,4 +216,22 @@ pub fn has_extra_variable(values: &Value, other: &Value) -> bool {
             .filter(|token| token.starts_with(VARIABLE_PREFIX))
     };
     variables(values).any(|variable| variables(other).all(|other_variable| other_variable != variable))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proptest::prelude::*;
+
+    proptest! {
+        #![proptest_config(ProptestConfig::with_cases(5_000))]
+
+        #[test]
+        fn comparing_literal_ends_first_changes_no_result(
+            [start, wide, narrow, end] in [r"(a|é|\*|\?|\$|\{|\}|\$\{a\}|\$\{\*\}){0,3}"; 4],
+        ) {
+            let [wide, narrow] = [wide, narrow].map(|middle| format!("{start}{middle}{end}"));
+            prop_assert_eq!(pattern_covers(&wide, &narrow), wide == narrow || tokens_cover(&wide, &narrow));
+        }
+    }
 }

@@ -122,6 +122,10 @@ pub(super) struct RequestValues<'v> {
 }
 
 impl ConditionValueSource for RequestValues<'_> {
+    fn record_steps(&self, steps: u64) {
+        self.caller.charge_steps(steps);
+    }
+
     fn is_unknown(&self, key: &Key) -> bool {
         (self.resource_attributes.tags.is_none() && matches!(key, Key::ExistingObjectTag(_)))
             || self.caller.requester.is_unknown(key)

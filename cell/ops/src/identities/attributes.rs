@@ -40,11 +40,18 @@ pub enum UnknownAttributes {
     All,
 }
 
+/// Whether `lowercase_key` is `key` in lower case. Most keys are rejected by their first character, without converting
+/// them. Only a sigma's lower case depends on the characters around it.
+fn has_lowercase_form(key: &str, lowercase_key: &str) -> bool {
+    let mut pairs = key.chars().flat_map(char::to_lowercase).zip(lowercase_key.chars());
+    pairs.all(|(actual, expected)| actual == expected || actual == 'σ') && key.to_lowercase() == lowercase_key
+}
+
 impl ConditionValueSource for CallerAttributes {
     fn get(&self, key: &Key) -> Vec<Cow<'_, str>> {
         match key {
             Key::Tag(TagOwner::Principal, tag_key) => {
-                let has_requested_key = |(key, _): &&(String, String)| key.to_lowercase() == *tag_key;
+                let has_requested_key = |(key, _): &&(String, String)| has_lowercase_form(key, tag_key);
                 // After a recovery, a role can have an extra tag that preserves an earlier value of one of its tags. A
                 // session tag overrides the role's tag of the same key, so it must also hide the extra tag.
                 let original_key = restore_point_tags::original_tag_key(tag_key);
@@ -52,7 +59,7 @@ impl ConditionValueSource for CallerAttributes {
                     .session_attributes
                     .tags
                     .iter()
-                    .find(|(key, _)| key.to_lowercase() == original_key.unwrap_or(tag_key))
+                    .find(|(key, _)| has_lowercase_form(key, original_key.unwrap_or(tag_key)))
                 {
                     Some(_) if original_key.is_some() => Vec::new(),
                     Some((_, value)) => vec![value.into()],

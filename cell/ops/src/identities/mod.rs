@@ -8,6 +8,7 @@ pub mod attributes;
 pub mod aws_managed;
 pub mod custom_keys;
 mod policies;
+mod policy_steps;
 pub mod providers;
 mod secret_history;
 pub mod sessions;
@@ -137,6 +138,10 @@ pub async fn commit_edit<T>(
             let output = compute_changes(&mut edit)?;
             if !remote_principal_ids.has_no_pending_lookups() {
                 continue;
+            }
+
+            if !was_already_executed {
+                policy_steps::check(&edit, caller)?;
             }
 
             edit.finish_secret_history(&node.cell_key)?;

@@ -24,10 +24,9 @@ pub(super) fn check_identity_policy(document: &str, data_format: u8) -> Result<(
     let malformed_error = |error: bulkhead_policy::InvalidPolicy| {
         IdentityError::MalformedPolicy(format!("The policy is not valid: {error}."))
     };
-    check_supported_by_data_format(
-        &reject_source_condition_keys(Policy::for_identity(document).map_err(malformed_error)?)?,
-        data_format,
-    )
+    let policy = Policy::for_identity(document).map_err(malformed_error)?;
+    policy.check_rules_for_new_policy().map_err(malformed_error)?;
+    check_supported_by_data_format(&reject_source_condition_keys(policy)?, data_format)
 }
 
 /// Rejects `aws:SourceArn` and `aws:SourceAccount`, which have a value only in resource policies, for example during

@@ -191,6 +191,10 @@ impl ConditionValueSource for KeyAccessRequest<'_> {
         }
     }
 
+    fn record_steps(&self, steps: u64) {
+        self.caller.charge_steps(steps);
+    }
+
     fn is_unknown(&self, key: &Key) -> bool {
         self.caller.requester.is_unknown(key)
     }

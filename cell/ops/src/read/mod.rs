@@ -10,13 +10,14 @@ use super::{
 };
 use bulkhead_cell_index::{
     command::Rejection,
-    lifecycle::{DayLength, FilterInput},
+    lifecycle::{DayLength, FilterInput, Lifecycle},
     record::{Bucket, Checksum, ChecksumKind, ContentHeaders, Etag, Object, PartSummary},
     replication::ReplicationStatus,
     version::{ClientVersionId, VersionAttributes, Versioning},
     version_lookup::StoredVersion,
     view::IndexView,
 };
+use bulkhead_cell_limits::STEPS_PER_RULE_ITEM;
 use bulkhead_model::Timestamp;
 use bulkhead_raft_store::StoreError;
 use bulkhead_s3::Call;
@@ -55,20 +56,35 @@ impl LifecycleExpiry {
     /// Returns the expiry of a current object, or `None` if no rule applies to it.
     pub fn for_object(
         view: &IndexView,
+        caller: &Caller,
         bucket: &Bucket,
         lifecycle_filter_input: &FilterInput<'_>,
         written_at: Timestamp,
         day_length: DayLength,
     ) -> Result<Option<Self>, StoreError> {
-        if !bucket.mode.has_lifecycle {
-            return Ok(None);
-        }
-        let lifecycle = view.lifecycle(bucket.id)?;
+        let lifecycle = load_lifecycle(view, caller, bucket)?;
         let expiry = lifecycle
             .as_ref()
             .and_then(|lifecycle| lifecycle.current_version_expiry(lifecycle_filter_input, written_at, day_length));
         Ok(expiry.map(|(expires_at, rule)| Self { expires_at, rule_id: rule.id.clone() }))
     }
+}
+
+/// Reads the lifecycle rules of a bucket, and charges the caller for them.
+pub(super) fn load_lifecycle(
+    view: &IndexView,
+    caller: &Caller,
+    bucket: &Bucket,
+) -> Result<Option<Lifecycle>, StoreError> {
+    if !bucket.mode.has_lifecycle {
+        return Ok(None);
+    }
+
+    let lifecycle = view.lifecycle(bucket.id)?;
+    let rules = lifecycle.iter().flat_map(|lifecycle| &lifecycle.rules);
+    let item_count: usize = rules.map(|rule| 1 + rule.filter.tags.len() + rule.transitions.len()).sum();
+    caller.charge_steps(item_count as u64 * STEPS_PER_RULE_ITEM);
+    Ok(lifecycle)
 }
 
 impl ObjectMetadata {
@@ -78,6 +94,7 @@ impl ObjectMetadata {
         &mut self,
         node: &NodeContext,
         view: &IndexView,
+        caller: &Caller,
         bucket: &Bucket,
         version: &ObjectVersion<'_>,
     ) -> Result<(), StoreError> {
@@ -91,6 +108,7 @@ impl ObjectMetadata {
                 FilterInput { key: version.key, len: version.object.len, tags: &version.object.attributes.tags };
             self.expiry = LifecycleExpiry::for_object(
                 view,
+                caller,
                 bucket,
                 &lifecycle_filter_input,
                 version.object.modified_at,

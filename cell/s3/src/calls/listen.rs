@@ -14,12 +14,14 @@ use crate::{
     reply::{Reply, ReplyContent},
     signature::{RequestSignature, keys::RequestCredentials},
 };
+use bulkhead_cell_admission::AdmittedRequest;
 use bulkhead_cell_limits::{
     REQUEST_TIMEOUT,
     notifications::{LISTENER_PING_INTERVAL_MAX, LISTENER_POLL_INTERVAL},
 };
 use bulkhead_cell_ops::{
     AuthorizationContext,
+    caller::CallerPolicies,
     notifications::{
         BucketLifeEvent, MINIO_EVENT_NAMES, RequestedEvents,
         listener::{EventListener, ListenerPosition},
@@ -58,6 +60,7 @@ pub async fn handle(cx: &mut RequestContext) -> Result<Reply, Error> {
         api: Arc::clone(&cx.api),
         head: Arc::clone(&cx.head),
         signature,
+        admitted_request: cx.admitted_request.clone(),
         ping_interval,
         line_sender,
     };
@@ -134,6 +137,7 @@ struct EventStreamClient {
     api: Arc<S3Api>,
     head: Arc<RequestHead>,
     signature: RequestSignature,
+    admitted_request: Option<Arc<AdmittedRequest>>,
     ping_interval: Duration,
     line_sender: mpsc::Sender<String>,
 }
@@ -182,6 +186,7 @@ impl EventStreamClient {
         let region = Arc::clone(&node.region);
         let condition_values = Box::new(RequestConditionValues {
             head,
+            parsed: Default::default(),
             xml_body: Bytes::new(),
             time: wall_time,
             post_signature_algorithm: None,
@@ -192,7 +197,7 @@ impl EventStreamClient {
 
         Ok(AuthorizationContext {
             identity: signer.identity.clone(),
-            caller_policies: signer.policies.clone(),
+            caller_policies: CallerPolicies { payer: self.admitted_request.clone(), ..signer.policies.clone() },
             condition_values,
             policy_cache: policy_cache.clone(),
         })

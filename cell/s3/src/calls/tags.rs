@@ -96,7 +96,8 @@ pub fn parse_tag(tag: &Element) -> Result<(String, String), Error> {
 pub fn from_header(head: &RequestHead) -> Result<Tags, Error> {
     let text = head.header_text("x-amz-tagging")?.unwrap_or_default();
     let tags = Query::parse(text);
-    let keys = || tags.iter().map(|(key, _)| key);
+    // Comparing all keys would take quadratic time, and too many tags are rejected below anyway.
+    let keys = || tags.iter().map(|(key, _)| key).take(OBJECT_TAGS_MAX + 1);
     if let Some((_, key)) =
         keys().enumerate().find(|(index, key)| key.is_empty() || keys().take(*index).any(|k| k == *key))
     {

@@ -1,4 +1,4 @@
-//! Tests for listing the deleted objects that an undo log has recorded.
+//! Tests for listing the deleted and past objects that an undo log has recorded.
 
 use crate::{
     command::Command,
@@ -10,7 +10,7 @@ use crate::{
     record::BucketId,
     testing::{START_TIME, TestIndex, account, delete_objects, undo::with_undo_log},
 };
-use bulkhead_cell_limits::undo::DELETED_LISTING_SEEKS_MAX;
+use bulkhead_cell_limits::undo::{DELETED_LISTING_SEEKS_MAX, SKIPPED_KEYS_PER_STAGE_MAX};
 use bulkhead_model::Timestamp;
 
 fn bucket_at(bucket: BucketId, time: Timestamp) -> PointInTimeBucket {
@@ -90,4 +90,29 @@ fn many_overwrites_shorten_pages_without_hiding_deleted_objects() {
         let second_page = list(&test_index, &bucket, delimiter, first_page.next_marker.as_deref());
         assert_eq!((second_page.objects.len(), second_page.next_marker), (1, None));
     }
+}
+
+#[test]
+fn listing_of_the_past_is_interrupted_by_many_newer_keys() {
+    let mut test_index = with_undo_log(TestIndex::new());
+    let bucket = test_index.create_bucket("b", 1);
+    ["a", "c/old"].into_iter().for_each(|key| write(&mut test_index, bucket, key, 1));
+    let past_bucket = bucket_at(bucket, test_index.time);
+
+    // The last key that may be skipped is a common prefix.
+    (1..SKIPPED_KEYS_PER_STAGE_MAX).for_each(|n| write(&mut test_index, bucket, &format!("b/{n}"), 1));
+    ["c/", "c/new"].into_iter().for_each(|key| write(&mut test_index, bucket, key, 1));
+
+    let view = test_index.view().at_point_in_time(past_bucket);
+    let list = |prefix, after, max_keys| {
+        view.list_objects(bucket, &ListQuery { prefix, delimiter: Some("/"), after, max_keys }).expect("in-memory read")
+    };
+
+    let page = list("", None, 10);
+    assert_eq!((page.objects.len(), page.is_interrupted, page.next_marker.as_deref()), (1, true, Some("c/new")));
+    assert_eq!(list("", Some("c/new"), 10).common_prefixes, ["c/"]);
+
+    let full_page = list("", None, 1);
+    assert_eq!((full_page.is_interrupted, full_page.next_marker.as_deref()), (false, Some("a")));
+    assert_eq!(list("a", None, 10).visited_entries, 2, "keys after the prefix are not skipped");
 }
