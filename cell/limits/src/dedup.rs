@@ -24,6 +24,10 @@ pub const TABLE_READS_PER_BATCH_MAX: usize = 16;
 pub const TABLES_CACHED_MAX: usize = 48;
 /// New pieces that an upload remembers to find duplicates within its own body. They cover about 1 GiB.
 pub const RECENT_PIECES_MAX: usize = 16_384;
+/// Replace [`TABLES_CACHED_MAX`] and [`RECENT_PIECES_MAX`] while an upload waits for a slow client without reserved
+/// memory.
+pub const SPOOLED_TABLES_CACHED_MAX: usize = 2;
+pub const SPOOLED_RECENT_PIECES_MAX: usize = 256;
 
 /// The estimated encoded sizes of two items in an object's record: a segment (a reference to a blob, with the id under
 /// which that blob was encrypted), and a run.

@@ -5,13 +5,14 @@ use super::{
     Caller, NodeContext, OpError,
     body::{Body, BodyError, BodyStream},
     data_keys::DataKey,
-    download_body::{self, ReadStream},
+    download_body::{self, ReadPlan, ReadStream},
     encryption::{
         DecryptionError, Secret,
         blocks::{BlobCipher, ChunkPosition},
     },
     memory_budget::MemoryBudget,
     range::{ChunkSlice, ChunkSlices, chunk_id},
+    space_wait,
     upload_body::{ChunkingPolicy, VerifiedBody, receive_and_store},
 };
 use bulkhead_cell_admission::cost::Cost;
@@ -19,12 +20,14 @@ use bulkhead_cell_chunks::{ChunkId, GetError, PutError};
 use bulkhead_cell_index::{
     manifest::{self, Manifest, Run, SourceBlob},
     record::{BlobId, Layout, Object, Segment},
+    running_reads::ReadPin,
     upload_epochs::BlobLease,
     view::IndexView,
 };
 use bulkhead_cell_limits::{
     CHUNK_BYTES_MAX, READ_AHEAD_SLICES, READ_SLICE_BYTES,
     dedup::{SHORT_READS_IN_FLIGHT_MAX, SHORT_SLICE_BYTES},
+    space::UNDO_RECORD_BYTES,
 };
 use bulkhead_model::{AccountId, raw_space::WriteKind};
 use bytes::Bytes;
@@ -77,11 +80,14 @@ pub struct AccountBlobStore {
     pub account: AccountId,
     /// The key from which the keys of the blobs are derived.
     pub secret: Secret,
+    /// Pins the blobs that were read, because a deduplicated upload may have to read them again before its commit.
+    read_pin: Arc<ReadPin>,
 }
 
 impl AccountBlobStore {
     pub fn new(node: &NodeContext, caller: &Caller, account: AccountId, secret: &Secret) -> Self {
-        Self { node: node.clone(), caller: caller.clone(), account, secret: secret.clone() }
+        let read_pin = Arc::new(node.index.running_reads().pin([]));
+        Self { node: node.clone(), caller: caller.clone(), account, secret: secret.clone(), read_pin }
     }
 
     /// Reads plaintext bytes of a blob into memory. The caller must limit the size of `range`.
@@ -92,6 +98,7 @@ impl AccountBlobStore {
         if range.end > source.segment.len {
             return Err(OpError::Internal(format!("bytes {range:?} are outside {:?}", source.segment)));
         }
+        self.read_pin.add(source.segment.blob);
         let mut buffers = Vec::new();
         for slice in ChunkSlices::new(vec![source.segment], range, READ_SLICE_BYTES) {
             let _permit = self.caller.admit_stage(Cost::for_read(slice.range.len() as u64)).await?;
@@ -103,12 +110,6 @@ impl AccountBlobStore {
     }
 }
 
-/// Rejects a write if disk space is low. Even a write without chunks grows the index on all nodes, and could otherwise
-/// use up the space that is reserved for the index and the Raft log.
-pub(super) fn check_disk_space(node: &NodeContext) -> Result<(), OpError> {
-    if node.chunks.is_space_scarce() { Err(OpError::DiskFull) } else { Ok(()) }
-}
-
 pub(super) fn put_chunk<'a>(
     node: &'a NodeContext,
     caller: &'a Caller,
@@ -117,16 +118,49 @@ pub(super) fn put_chunk<'a>(
     bytes: Bytes,
 ) -> BoxFuture<'a, Result<(), OpError>> {
     Box::pin(async move {
-        let blob_bytes = u64::from(id.index) * u64::from(node.chunking.chunk_bytes) + bytes.len() as u64;
-        node.check_raw_space_for_request(caller, WriteKind::TenantWriteInProgress, blob_bytes)?;
-        let _permit = caller.admit_stage(Cost::for_write(bytes.len() as u64)).await?;
-        tokio::select! {
-            biased;
-            put = node.chunks.put(id, account, bytes, node.chunk_deadline()) => Ok(put?),
-            // Fail early, because the object could not be committed without a quorum.
-            () = node.index.replica().wait_until_quorum_lost() => Err(OpError::NoQuorum),
-        }
+        let put = || try_put_chunk(node, caller, account, id, bytes.clone());
+        space_wait::write_when_space_allows(node, caller, bytes.len() as u64, put).await
     })
+}
+
+/// Like [`put_chunk`], but also waits until a new blob of `len` bytes may be started.
+fn put_first_chunk<'a>(
+    node: &'a NodeContext,
+    caller: &'a Caller,
+    account: AccountId,
+    (id, bytes): (ChunkId, Bytes),
+    len: u64,
+) -> BoxFuture<'a, Result<(), OpError>> {
+    Box::pin(async move {
+        let put = || async {
+            check_space_for_new_blob(node, caller, len)?;
+            try_put_chunk(node, caller, account, id, bytes.clone()).await
+        };
+        space_wait::write_when_space_allows(node, caller, bytes.len() as u64, put).await
+    })
+}
+
+fn check_space_for_new_blob(node: &NodeContext, caller: &Caller, len: u64) -> Result<(), OpError> {
+    space_wait::check_disk_space(node)?;
+    node.check_raw_space_for_request(caller, WriteKind::NewTenantWrite, len)
+}
+
+async fn try_put_chunk(
+    node: &NodeContext,
+    caller: &Caller,
+    account: AccountId,
+    id: ChunkId,
+    bytes: Bytes,
+) -> Result<(), OpError> {
+    let blob_bytes = u64::from(id.index) * u64::from(node.chunking.chunk_bytes) + bytes.len() as u64;
+    node.check_raw_space_for_request(caller, WriteKind::TenantWriteInProgress, blob_bytes)?;
+    let _permit = caller.admit_stage(Cost::for_write(bytes.len() as u64)).await?;
+    tokio::select! {
+        biased;
+        put = node.chunks.put(id, account, bytes, node.chunk_deadline()) => Ok(put?),
+        // Fail early, because the object could not be committed without a quorum.
+        () = node.index.replica().wait_until_quorum_lost() => Err(OpError::NoQuorum),
+    }
 }
 
 /// Stores `body` under a new blob id. The chunks are eventually freed unless a committed command refers to the blob.
@@ -139,27 +173,29 @@ pub(super) fn store_body<'a>(
     body: Body,
 ) -> BoxFuture<'a, Result<StoredBody, OpError>> {
     Box::pin(async move {
-        check_disk_space(node)?;
         let len = body.len.unwrap_or(chunking.chunk_bytes.into());
-        if chunking.inline_bytes_max.is_none_or(|max| len > u64::from(max)) {
-            node.check_raw_space_for_request(caller, WriteKind::NewTenantWrite, len)?;
-        }
+        let chunked_len = if chunking.inline_bytes_max.is_none_or(|max| len > u64::from(max)) { len } else { 0 };
+        space_wait::fail_unless_reclaiming(node, check_space_for_new_blob(node, caller, chunked_len))?;
 
         let lease = node.index.lease_blob_id(caller.deadline).await?;
         let blob = lease.blob();
-        let store_chunk = |index, bytes| put_chunk(node, caller, account, chunk_id(blob, index), bytes);
+        let store_chunk = |index, bytes| match index {
+            0 => put_first_chunk(node, caller, account, (chunk_id(blob, index), bytes), len),
+            _ => put_chunk(node, caller, account, chunk_id(blob, index), bytes),
+        };
         let budget = node.memory_budgets.incoming.for_account(caller.account);
         let cipher = key.map(|key| Box::new(key.cipher(blob)));
-        let mut body = caller
-            .await_input_before_commit(receive_and_store(
-                body,
-                chunking,
-                cipher.as_deref(),
-                &budget,
-                &node.md5_pool,
-                store_chunk,
-            ))
-            .await?;
+        let receive = async {
+            let body =
+                receive_and_store(body, chunking, cipher.as_deref(), &budget, &node.spool, &node.md5_pool, store_chunk)
+                    .await?;
+            if body.inline_data.is_some() || body.len == 0 {
+                space_wait::wait_for_index_space(node, caller, body.len + UNDO_RECORD_BYTES).await?;
+            }
+            Ok(body)
+        };
+
+        let mut body = caller.await_input_before_commit(receive).await?;
         body.etag = key.map_or(body.etag, |key| key.etag(body.etag));
         Ok(StoredBody { lease, body, chunk_bytes: chunking.chunk_bytes })
     })
@@ -173,12 +209,23 @@ pub(super) async fn read(
     object_data: ObjectData,
     range: Range<u64>,
 ) -> Result<ReadStream, OpError> {
-    read_with_budget(node, caller, view, object_data, range, node.memory_budgets.outgoing.for_account(caller.account))
-        .await
+    let budget = node.memory_budgets.outgoing.for_account(caller.account);
+    read_with_budget(node, caller, view, object_data, range, Some(budget)).await
 }
 
-/// Reads `range` of an object as the body of a copy. Each copy has its own read-ahead budget, because copies that
-/// shared a budget could exhaust it and deadlock. The view is dropped here, so that a long copy does not keep it open.
+/// Like [`read`], for bytes that the node itself consumes. They do not count against the budget for responses.
+pub(super) async fn read_internally(
+    node: &NodeContext,
+    caller: &Caller,
+    view: &IndexView,
+    object_data: ObjectData,
+    range: Range<u64>,
+) -> Result<ReadStream, OpError> {
+    read_with_budget(node, caller, view, object_data, range, None).await
+}
+
+/// Reads `range` of an object as the body of a copy. The view is dropped here, so that a long copy does not keep it
+/// open.
 pub(super) async fn read_for_copy(
     node: &NodeContext,
     caller: &Caller,
@@ -186,8 +233,7 @@ pub(super) async fn read_for_copy(
     object_data: ObjectData,
     range: Range<u64>,
 ) -> Result<BodyStream, OpError> {
-    let budget = MemoryBudget::without_small_body_reserve(u64::from(READ_SLICE_BYTES) * READ_AHEAD_SLICES as u64);
-    let stream = read_with_budget(node, caller, &view, object_data, range, budget).await?;
+    let stream = read_internally(node, caller, &view, object_data, range).await?;
     Ok(stream
         .map_err(|stream_error| match stream_error.0 {
             OpError::Overloaded(reason) | OpError::SlowDown(reason) => BodyError::CopyReadRejected(reason),
@@ -202,7 +248,7 @@ fn read_with_budget<'a>(
     view: &'a IndexView,
     object_data: ObjectData,
     range: Range<u64>,
-    budget: MemoryBudget,
+    client_budget: Option<MemoryBudget>,
 ) -> BoxFuture<'a, Result<ReadStream, OpError>> {
     Box::pin(async move {
         let ObjectData { layout, manifest, len, data_key: key } = object_data;
@@ -222,6 +268,8 @@ fn read_with_budget<'a>(
         caller.release_admission_permit();
         let (secret, origin_blob_ids) = key.map(|key| (key.secret().clone(), key.encryption.origin_blob_ids)).unzip();
         let runs = manifest::runs(&segments, manifest.as_deref(), &origin_blob_ids.unwrap_or_default(), range.clone());
+        let blobs = runs.iter().filter_map(|run| Some(run.source?.segment.blob));
+        let read_pin = node.index.running_reads().pin(blobs);
         let has_short_runs =
             manifest.is_some() && (range.end - range.start) / u64::from(READ_SLICE_BYTES / 2) < runs.len() as u64;
 
@@ -242,12 +290,12 @@ fn read_with_budget<'a>(
             slices.map(move |slice| (slice, source.map(|source| source.origin_blob_id)))
         });
 
-        let read_context = Arc::new((node.clone(), caller.clone(), secret));
-        let reads = slices.map(move |(slice, origin_blob_id)| {
+        let read_context = Arc::new((node.clone(), caller.clone(), secret, read_pin));
+        let read = move |slice: ChunkSlice, origin_blob_id: Option<BlobId>| {
             let read_context = Arc::clone(&read_context);
             let len = slice.range.end - slice.range.start;
-            let read = async move {
-                let (node, caller, secret) = &*read_context;
+            async move {
+                let (node, caller, secret, _) = &*read_context;
                 let permit = caller.admit_stage(Cost::for_read(len.into())).await?;
                 let buffers = match origin_blob_id {
                     Some(origin_blob_id) => {
@@ -256,12 +304,12 @@ fn read_with_budget<'a>(
                     None => vec![Bytes::from(vec![0_u8; len as usize])],
                 };
                 Ok(download_body::hold_until_sent(permit, buffers, &node.env.tasks))
-            };
+            }
+            .boxed()
+        };
 
-            (len, read.boxed())
-        });
-
-        download_body::open(reads, read_ahead_slices, budget, &node.env.tasks).boxed().await
+        let plan = ReadPlan { len: range.end - range.start, read_ahead_slices, client_budget };
+        download_body::open(slices, read, plan, &node.env).boxed().await
     })
 }
 

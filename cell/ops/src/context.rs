@@ -5,7 +5,7 @@ use super::{
     AuthorizationContext, Caller, OpError, bucket::RESUBMITTED_REQUEST_ID_BIT,
     control_plane_client::ControlPlaneClient, encryption::Keyring, faults::FaultInjector, grantees::CanonicalIdCache,
     journal::Journals, md5_pool::Md5Pool, memory_budget::MemoryBudgets, queues::LongPollWaiters,
-    request_counts::RecentRequestCounts, streamed_uploads::StreamedUploads, upload_body::ChunkingPolicy,
+    request_counts::RecentRequestCounts, spool::Spool, streamed_uploads::StreamedUploads, upload_body::ChunkingPolicy,
     upload_initiator::InitiatorTagger,
 };
 use bulkhead_cell_admission::AdmissionGate;
@@ -51,6 +51,8 @@ pub struct NodeContext {
     pub is_standalone: bool,
     pub env: Env,
     pub memory_budgets: MemoryBudgets,
+    /// Holds the unfinished chunks of uploads for which there is no memory.
+    pub spool: Spool,
     pub md5_pool: Md5Pool,
     /// Admission queue and concurrency limit.
     pub admission: AdmissionGate,
@@ -107,6 +109,7 @@ impl NodeContext {
             } else {
                 Md5Pool::default()
             },
+            spool: Spool::new(std::env::temp_dir(), env.clone()),
             env,
             memory_budgets: budgets,
             admission,
@@ -136,6 +139,10 @@ impl NodeContext {
 
     pub fn with_raw_space_budget(self, raw_space_budget: Option<RawSpaceBudget>) -> Self {
         Self { raw_space_budget, ..self }
+    }
+
+    pub fn with_spool(self, spool: Spool) -> Self {
+        Self { spool, ..self }
     }
 
     pub fn with_standalone(self, is_standalone: bool) -> Self {

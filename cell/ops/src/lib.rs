@@ -70,6 +70,7 @@ pub mod read;
 pub mod replication;
 pub mod replication_object_lock;
 pub mod request_counts;
+mod space_wait;
 pub mod sqs;
 pub mod streamed_uploads;
 pub mod upload_body;
@@ -88,6 +89,7 @@ pub mod point_in_time;
 mod raw_space;
 mod retention;
 pub mod sns;
+pub mod spool;
 mod staged_data;
 pub mod upgrade;
 

@@ -2,14 +2,15 @@
 //! memory is reserved in order of arrival.
 //!
 //! A buffer owns its reservation and releases it when the last reference is dropped, for example by a background write
-//! or a socket's queue. Memory for a whole chunk is reserved before its first byte arrives, so requests cannot deadlock
-//! on half-filled chunks. Part of the budget is set aside for small bodies, so that large, slow ones do not block them.
-//! A client that fills its buffer slowly loses the reservation once other requests wait for memory
-//! ([`MemoryBudget::wait_until_must_release`]).
+//! or a socket's queue. Part of the budget is set aside for small bodies, so that large ones do not block them.
+//!
+//! No transfer depends on the speed of another's client. An upload that fills its chunk slowly moves it to the
+//! [spool](super::spool) once other requests wait ([`MemoryBudget::wait_until_must_release`]). A download keeps memory
+//! for a small slice, and takes more only if it is spare ([`MemoryBudget::try_acquire_spare`]).
 
 use super::OpError;
 use bulkhead_cell_limits::{
-    ACCOUNT_SHARE_PERCENT, CHUNK_FILL_TIMEOUT, INLINE_BYTES_MAX, REQUEST_MEMORY_WAIT_MAX, RESPONSE_MEMORY_WAIT_MAX,
+    ACCOUNT_SHARE_PERCENT, INLINE_BYTES_MAX, REQUEST_MEMORY_DIVISOR, REQUEST_MEMORY_WAIT_MAX, RESPONSE_MEMORY_WAIT_MAX,
     SMALL_BODY_RESERVE_DIVISOR,
 };
 use bulkhead_model::{AccountId, rejection::Reason};
@@ -26,7 +27,7 @@ use std::{
 };
 use tokio::{
     sync::{Notify, OwnedSemaphorePermit, Semaphore},
-    time::{sleep, timeout},
+    time::timeout,
 };
 
 /// The memory budgets for request bodies and for response bodies. Cheap to clone.
@@ -39,9 +40,9 @@ pub struct MemoryBudgets {
 impl MemoryBudgets {
     /// Divides `bytes` between incoming and outgoing bodies.
     pub fn new(bytes: u64) -> Self {
-        let half = bytes / 2;
-        let outgoing = MemoryBudget { timeout: RESPONSE_MEMORY_WAIT_MAX, ..MemoryBudget::new(half) };
-        Self { incoming: MemoryBudget::new(half), outgoing }
+        let incoming_bytes = bytes / REQUEST_MEMORY_DIVISOR;
+        let outgoing = MemoryBudget::new(bytes - incoming_bytes).with_timeout(RESPONSE_MEMORY_WAIT_MAX);
+        Self { incoming: MemoryBudget::new(incoming_bytes), outgoing }
     }
 }
 
@@ -67,6 +68,7 @@ type AccountPools = Arc<Mutex<HashMap<AccountId, Weak<Pool>>>>;
 /// A semaphore of bytes that counts its waiters.
 #[derive(Debug)]
 struct Pool {
+    total_bytes: usize,
     free_bytes: Arc<Semaphore>,
     waiter_count: AtomicUsize,
     /// Is notified when a request starts to wait for memory.
@@ -92,8 +94,16 @@ impl Drop for Waiter<'_> {
 
 impl Pool {
     fn new(bytes: usize) -> Self {
-        let free_bytes = Arc::new(Semaphore::new(bytes.min(Semaphore::MAX_PERMITS)));
-        Self { free_bytes, waiter_count: AtomicUsize::new(0), new_waiter: Notify::new() }
+        let total_bytes = bytes.min(Semaphore::MAX_PERMITS);
+        let free_bytes = Arc::new(Semaphore::new(total_bytes));
+        Self { total_bytes, free_bytes, waiter_count: AtomicUsize::new(0), new_waiter: Notify::new() }
+    }
+
+    fn try_acquire_spare(&self, bytes: u32, free_percent: usize) -> Option<OwnedSemaphorePermit> {
+        if self.free_bytes.available_permits() < bytes as usize + self.total_bytes / 100 * free_percent {
+            return None;
+        }
+        self.free_bytes.clone().try_acquire_many_owned(bytes).ok()
     }
 
     async fn acquire_bytes(&self, bytes: u32) -> OwnedSemaphorePermit {
@@ -158,6 +168,22 @@ impl MemoryBudget {
         Self { account_pool: Some(account_pool), ..self.clone() }
     }
 
+    /// The same budget, for which [`MemoryBudget::acquire`] waits up to `timeout`.
+    #[must_use]
+    pub fn with_timeout(self, timeout: Duration) -> Self {
+        Self { timeout, ..self }
+    }
+
+    /// Reserves `bytes` without waiting, if `free_percent` of the node's and the account's memory stays free.
+    pub fn try_acquire_spare(&self, bytes: u32, free_percent: usize) -> Option<MemoryReservation> {
+        let account_permit = match &self.account_pool {
+            Some(pool) => Some((pool.try_acquire_spare(bytes, free_percent)?, Arc::clone(pool))),
+            None => None,
+        };
+        let permit = self.shared_pool.try_acquire_spare(bytes, free_percent)?;
+        Some(MemoryReservation { _permit: permit, _account_permit: account_permit })
+    }
+
     /// Reserves `bytes`, waiting behind earlier requests if necessary.
     ///
     /// # Errors
@@ -183,7 +209,11 @@ impl MemoryBudget {
 
     /// Like [`MemoryBudget::acquire`], but caps `bytes` at the limit for one account.
     pub async fn acquire_up_to(&self, bytes: u64) -> Result<MemoryReservation, OpError> {
-        self.acquire(u32::try_from(bytes.min(self.account_bytes_max as u64)).unwrap_or(u32::MAX)).await
+        self.acquire(self.cap_at_account_limit(bytes)).await
+    }
+
+    pub fn cap_at_account_limit(&self, bytes: u64) -> u32 {
+        u32::try_from(bytes.min(self.account_bytes_max as u64)).unwrap_or(u32::MAX)
     }
 
     /// Returns the number of bytes that are not reserved.
@@ -192,10 +222,9 @@ impl MemoryBudget {
     }
 
     /// Completes when memory that was reserved at the time of this call must be released. That is the case once
-    /// [`CHUNK_FILL_TIMEOUT`] has passed and another request waits for the node's memory or for the same account's
-    /// pool.
-    pub async fn wait_until_must_release(&self) {
-        sleep(CHUNK_FILL_TIMEOUT).await;
+    /// `grace` has passed and another request waits for the node's memory or for the same account's pool.
+    pub async fn wait_until_must_release(&self, grace: Duration) {
+        tokio::time::sleep(grace).await;
         match &self.account_pool {
             Some(account_pool) => tokio::select! {
                 () = account_pool.wait_for_contention() => {}
@@ -243,6 +272,8 @@ impl<T: AsRef<[u8]>, S> AsRef<[u8]> for ReservedBytes<T, S> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use bulkhead_cell_limits::CHUNK_FILL_TIMEOUT;
+    use tokio::time::sleep;
 
     #[tokio::test]
     async fn reservation_is_released_with_the_last_clone_of_its_bytes() {
@@ -287,7 +318,7 @@ mod tests {
 
         drop(busy_account_budget);
         reservations.push(quiet_account_budget.acquire(chunk_bytes).await.expect("memory remains for other accounts"));
-        let mut must_release = pin!(quiet_account_budget.wait_until_must_release());
+        let mut must_release = pin!(quiet_account_budget.wait_until_must_release(CHUNK_FILL_TIMEOUT));
         let acquire_over_account_limit =
             async { while budget.for_account(account(1)).acquire(chunk_bytes).await.is_err() {} };
         tokio::select! {
@@ -305,7 +336,7 @@ mod tests {
     async fn slowly_filled_buffer_is_reclaimed_once_others_wait() {
         let budget = MemoryBudget::new(10);
         let _reservation = budget.acquire(9).await.expect("the budget has enough memory");
-        let mut must_release = pin!(budget.wait_until_must_release());
+        let mut must_release = pin!(budget.wait_until_must_release(CHUNK_FILL_TIMEOUT));
         assert!(
             timeout(CHUNK_FILL_TIMEOUT * 10, &mut must_release).await.is_err(),
             "the memory need not be released while no request waits"
@@ -313,9 +344,9 @@ mod tests {
 
         let (_, result) = tokio::join!(must_release, budget.acquire(4));
         assert!(result.is_err(), "the memory is still reserved, so the waiter times out");
-        let mut early_must_release = pin!(budget.wait_until_must_release());
+        let mut early_must_release = pin!(budget.wait_until_must_release(CHUNK_FILL_TIMEOUT));
         let (early_result, _) =
-            tokio::join!(timeout(REQUEST_MEMORY_WAIT_MAX, &mut early_must_release), budget.acquire(4));
+            tokio::join!(timeout(CHUNK_FILL_TIMEOUT / 2, &mut early_must_release), budget.acquire(4));
         assert!(early_result.is_err(), "a new reservation is not reclaimed before the fill timeout");
     }
 

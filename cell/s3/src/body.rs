@@ -184,11 +184,7 @@ pub async fn read_xml_body(
         Ok::<(), Error>(())
     };
 
-    tokio::select! {
-        read = tokio::time::timeout(DOCUMENT_TIMEOUT, read_frames) => read.map_err(|_| BodyError::TooSlow)??,
-        () = budget.wait_until_must_release() => return Err(BodyError::TooSlow.into()),
-    }
-
+    tokio::time::timeout(DOCUMENT_TIMEOUT, read_frames).await.map_err(|_| BodyError::TooSlow)??;
     declaration.verify_xml_body(&document)?;
     Ok(reservation.attach_to(document))
 }

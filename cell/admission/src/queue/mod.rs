@@ -12,7 +12,8 @@
 //!   are counted separately, so they never take space from new requests.
 
 use bulkhead_cell_limits::{
-    ACCOUNT_QUEUED_REQUESTS_MAX, DEFAULT_SCHEDULING_WEIGHT, QUEUED_REQUESTS_MAX, STANDING_QUEUE_EXEMPT_REQUESTS,
+    ACCOUNT_QUEUED_REQUESTS_MAX, DEFAULT_SCHEDULING_WEIGHT, QUEUED_REQUESTS_MAX, QUEUED_STAGES_MAX,
+    STANDING_QUEUE_EXEMPT_REQUESTS,
 };
 use bulkhead_model::AccountId;
 use std::collections::{BTreeMap, BTreeSet};
@@ -161,8 +162,8 @@ impl<T> FairQueue<T> {
             self.accounts.get(&work.account).map_or((0, 0), |state| (state.new_request_count, state.stage_count));
 
         if work.priority != Priority::NewRequest {
-            let is_full = stage_count >= 2 * ACCOUNT_QUEUED_REQUESTS_MAX
-                || self.entries.len() - self.new_requests.len() >= QUEUED_REQUESTS_MAX;
+            let is_full = stage_count >= QUEUED_STAGES_MAX / 2
+                || self.entries.len() - self.new_requests.len() >= QUEUED_STAGES_MAX;
             return if is_full {
                 EnqueueResult::Rejected(waiter)
             } else {

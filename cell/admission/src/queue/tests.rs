@@ -154,15 +154,15 @@ fn prepaid_stage_is_not_charged_again() {
 #[test]
 fn stages_at_the_queue_limit_do_not_cause_new_requests_to_be_rejected() {
     let mut queue = FairQueue::default();
-    for n in 0..QUEUED_REQUESTS_MAX as u64 {
-        queue.enqueue(stage(n, 4, Priority::LaterStage), ());
+    for n in 0..QUEUED_STAGES_MAX as u64 {
+        queue.enqueue(stage(n % 4, 4, Priority::LaterStage), ());
     }
-    assert!(matches!(queue.try_enqueue(stage(0, 4, Priority::LaterStage), ()), EnqueueResult::Rejected(())));
+    assert!(matches!(queue.try_enqueue(stage(4, 4, Priority::LaterStage), ()), EnqueueResult::Rejected(())));
 
     for n in 0..100 {
         queue.enqueue(new_request(n, 4), ());
     }
-    assert_eq!(queue.serve_all().len(), QUEUED_REQUESTS_MAX + 100);
+    assert_eq!(queue.serve_all().len(), QUEUED_STAGES_MAX + 100);
 }
 
 #[test]

@@ -99,14 +99,14 @@ pub async fn get(
 
     let bytes: u64 = lookups.iter().flatten().map(|(_, object)| object.len).sum();
     let memory_reservation = node.memory_budgets.outgoing.for_account(caller.account).acquire_up_to(2 * bytes).await?;
-    let node = &with_unlimited_budgets(node);
     let fetch = |lookup: Result<(String, Object), ArchiveError>| async move {
         let (key, object) = lookup?;
         let data_key = bucket.data_key(node, caller, &key, &object).boxed().await?;
         let etag = etag::format(&object.etag);
         let range = 0..object.len;
         let slices =
-            blob_io::read(node, caller, &bucket.view, ObjectData::from_object(object, data_key), range).await?;
+            blob_io::read_internally(node, caller, &bucket.view, ObjectData::from_object(object, data_key), range)
+                .await?;
         let slices: Vec<Bytes> = slices.try_collect().await.map_err(|error| error.0)?;
         Ok::<_, ArchiveError>(FetchedObject { etag, bytes: slices.concat().into() })
     };

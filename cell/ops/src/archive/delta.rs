@@ -3,7 +3,7 @@
 //! object. As in CopyObject, the source of a reference is read a few slices ahead, and those slices are not charged to
 //! the node's memory budgets.
 
-use super::{ArchiveError, CallerBucket, admit_stage, foreign_bucket_error, with_unlimited_budgets};
+use super::{ArchiveError, CallerBucket, admit_stage, foreign_bucket_error};
 use crate::{
     Caller, NodeContext, OpError,
     blob_io::{self, ObjectData},
@@ -93,12 +93,17 @@ impl PieceReader {
         let data_key = bucket.data_key(node, caller, &key, &source).await?;
         let account_fingerprint_key =
             fingerprint_key(&node.get_or_create_account_key(caller, bucket.record.owner).await?.secret);
-        let node = with_unlimited_budgets(node);
-        let slices =
-            blob_io::read(&node, caller, &bucket.view, ObjectData::from_object(source, data_key), offset..end).await;
+        let slices = blob_io::read_internally(
+            node,
+            caller,
+            &bucket.view,
+            ObjectData::from_object(source, data_key),
+            offset..end,
+        )
+        .await;
         let slices = slices.map_err(|error| read_error(&object_name, offset, error))?;
         Ok(Self {
-            node,
+            node: node.clone(),
             fingerprint_key: account_fingerprint_key,
             object_name,
             offset,

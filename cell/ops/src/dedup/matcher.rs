@@ -12,8 +12,8 @@ use bulkhead_cell_index::{
     sharing,
 };
 use bulkhead_cell_limits::dedup::{
-    PACKS_KEPT_IF_FRAGMENTED, PACKS_PER_BATCH_MAX, SHORT_READS_IN_FLIGHT_MAX, TABLE_READS_PER_BATCH_MAX,
-    TABLES_CACHED_MAX,
+    PACKS_KEPT_IF_FRAGMENTED, PACKS_PER_BATCH_MAX, SHORT_READS_IN_FLIGHT_MAX, SPOOLED_TABLES_CACHED_MAX,
+    TABLE_READS_PER_BATCH_MAX, TABLES_CACHED_MAX,
 };
 use bulkhead_pieces::Fingerprint;
 use bytes::Bytes;
@@ -44,6 +44,11 @@ struct PackTable {
 impl<'b> PieceMatcher<'b> {
     pub fn new(blob_store: &'b AccountBlobStore, previous_runs: Vec<Run>) -> Self {
         Self { blob_store, previous_runs: previous_runs.into(), cached_tables: VecDeque::new() }
+    }
+
+    /// Forgets all but the newest tables.
+    pub fn shrink_cache(&mut self) {
+        self.cached_tables.drain(..self.cached_tables.len().saturating_sub(SPOOLED_TABLES_CACHED_MAX));
     }
 
     /// Returns, for each piece, the verified location of an identical stored piece, or `None` if the piece must be

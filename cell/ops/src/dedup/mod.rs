@@ -3,7 +3,8 @@
 //! packs.
 //!
 //! The body is processed in batches, as a pipeline: while one batch is received, the previous batch is matched against
-//! existing pieces, and the new pieces of earlier batches are stored.
+//! existing pieces, and the new pieces of earlier batches are stored. While a slow client fills a batch
+//! in the [spool](super::spool), the pipeline is empty and its unfinished buffers are in the spool too.
 
 mod matcher;
 pub mod pack;
@@ -12,11 +13,11 @@ pub mod rewrite;
 use super::{
     NodeContext, OpError,
     blob_io::AccountBlobStore,
-    body::{Body, BodyError},
+    body::Body,
     data_keys::DataKey,
     digests::{self, BodyHasher},
     encryption::Secret,
-    memory_budget::MemoryBudget,
+    spool::SpooledBytes,
     staged_data::{SharedData, StagedData},
     upload_body::{ChunkReader, VerifiedBody, check_size_limit},
 };
@@ -30,7 +31,7 @@ use bulkhead_cell_index::{
 };
 use bulkhead_cell_limits::{
     CHUNKS_IN_FLIGHT_MAX, PART_BYTES_MAX,
-    dedup::{LOOKUP_BATCH_BYTES, PACK_TARGET_BYTES, RECENT_PIECES_MAX},
+    dedup::{LOOKUP_BATCH_BYTES, PACK_TARGET_BYTES, RECENT_PIECES_MAX, SPOOLED_RECENT_PIECES_MAX},
 };
 use bulkhead_pieces::{Fingerprint, FingerprintKey};
 use bytes::Bytes;
@@ -96,40 +97,48 @@ pub(super) fn store(
         let budget = node.memory_budgets.incoming.for_account(caller.account);
         let needed_bytes = u64::from(LOOKUP_BATCH_BYTES)
             + flushes_max as u64 * u64::from(node.chunking.chunk_bytes.max(LOOKUP_BATCH_BYTES));
-        let _memory_reservation = budget.acquire_up_to(needed_bytes.min(len.unwrap_or(u64::MAX))).await?;
-        let unlimited_budget = MemoryBudget::without_small_body_reserve(u64::MAX);
-        let mut chunk_reader = ChunkReader::new(stream, len, LOOKUP_BATCH_BYTES, None, &unlimited_budget);
+        let needed_bytes = budget.cap_at_account_limit(needed_bytes.min(len.unwrap_or(u64::MAX)));
+        let mut chunk_reader = ChunkReader::new(stream, len, LOOKUP_BATCH_BYTES, None, &budget, &node.spool);
+        let mut memory_reservation = chunk_reader.try_reserve(needed_bytes).await;
         let algorithm = declared_digests.checksum.as_ref().map(|checksum| checksum.algorithm);
         let mut body_hasher = BodyHasher::new(&node.md5_pool, algorithm, declared_digests.sha256.is_some());
         let mut run_builder =
             RunBuilder::new(blob_store, previous_runs, manifest_bytes_max.saturating_sub(min_manifest_bytes(len)));
-        let mut batch = None;
+        let mut batch: Option<(Bytes, bool)> = None;
         let mut flushes = FuturesUnordered::new();
 
         loop {
+            chunk_reader.begin_chunk();
+            let mut next_batch = Vec::new();
+            let unhashed_bytes = batch.as_ref().map(|(bytes, _)| bytes.clone());
             let receive = async {
-                let next = tokio::select! {
-                    biased;
-                    next = chunk_reader.next_plaintext() => next?,
-                    () = budget.wait_until_must_release() => return Err(BodyError::TooSlow.into()),
+                let body_hasher = match unhashed_bytes {
+                    Some(bytes) => body_hasher.update(bytes).await?,
+                    None => body_hasher,
                 };
-
-                let bytes = next.as_ref().map(|(bytes, _)| bytes.clone());
-                Ok((
-                    next,
-                    match bytes {
-                        Some(bytes) => body_hasher.update(bytes).await?,
-                        None => body_hasher,
-                    },
-                ))
+                Ok((memory_reservation.is_some() && chunk_reader.fill_in_memory(&mut next_batch).await?, body_hasher))
             };
 
             flushes.push(run_builder.pack_writer.flush());
-            ((batch, body_hasher), ()) =
+            let is_complete;
+            ((is_complete, body_hasher), ()) =
                 run_while_flushing(&mut flushes, flushes_max, try_join(receive, run_builder.add_batch(batch))).await?;
-            if batch.is_none() {
+
+            if !is_complete {
+                flushes.push(run_builder.pack_writer.flush());
+                while flushes.try_next().await?.is_some() {}
+                let spooled_buffers = run_builder.move_buffers_to_spool().await?;
+                let (bytes, reservation) =
+                    chunk_reader.fill_in_spool(next_batch, memory_reservation.take(), needed_bytes).boxed().await?;
+                next_batch = bytes;
+                memory_reservation = Some(reservation);
+                run_builder.restore_buffers(spooled_buffers).await?;
+            }
+
+            if next_batch.is_empty() {
                 break;
             }
+            batch = Some((next_batch.into(), chunk_reader.is_finished()));
         }
 
         let ((), packs) = try_join(flushes.try_collect::<()>().boxed(), run_builder.pack_writer.finish()).await?;
@@ -228,6 +237,32 @@ impl<'b> RunBuilder<'b> {
             referenced_packs,
             manifest_bytes_max,
         }
+    }
+
+    /// Frees the memory that is kept between batches. No batch may be added until [`Self::restore_buffers`].
+    async fn move_buffers_to_spool(&mut self) -> Result<Vec<SpooledBytes>, OpError> {
+        self.matcher.shrink_cache();
+        if self.recent_pieces.len() > SPOOLED_RECENT_PIECES_MAX {
+            self.recent_pieces.clear();
+        }
+
+        let blob_store = self.blob_store;
+        let mut spooled_buffers = Vec::new();
+        for buffer in self.unfinished_buffers() {
+            spooled_buffers.push(blob_store.node.spool.store(std::mem::take(buffer)).await?);
+        }
+        Ok(spooled_buffers)
+    }
+
+    async fn restore_buffers(&mut self, spooled_buffers: Vec<SpooledBytes>) -> Result<(), OpError> {
+        for (buffer, spooled) in self.unfinished_buffers().into_iter().zip(spooled_buffers) {
+            *buffer = spooled.into_vec().await?;
+        }
+        Ok(())
+    }
+
+    fn unfinished_buffers(&mut self) -> Vec<&mut Vec<u8>> {
+        std::iter::once(&mut self.partial_piece).chain(self.pack_writer.unfinished_chunk()).collect()
     }
 
     /// Adds the next batch of bytes. The boolean in `batch` is true for the last batch.

@@ -148,6 +148,11 @@ impl<'b> PackWriter<'b> {
         chunks.try_for_each_concurrent(CHUNKS_IN_FLIGHT_MAX, put).boxed()
     }
 
+    /// Returns the plaintext of the chunk that is being filled.
+    pub(super) fn unfinished_chunk(&mut self) -> Option<&mut Vec<u8>> {
+        self.open_pack.as_mut().map(|pack| &mut pack.chunk)
+    }
+
     /// Makes all packs durable.
     ///
     /// # Errors

@@ -1,33 +1,42 @@
 //! Stores a request body: splits it into chunks, hashes, encrypts and stores them, and verifies the length and digests
 //! that the client declared.
 //!
-//! At most [`CHUNKS_IN_FLIGHT_MAX`] chunks of a body are in memory, and each reserves memory from the node's budget
-//! before its first byte arrives. A chunk is hashed while it is stored, and the next chunk arrives meanwhile. The bytes
-//! are copied once, into the chunk, because a slice of the connection's read buffer would keep the whole buffer alive,
-//! and the budget does not count that buffer. Until an encrypted chunk is hashed, both its plaintext and its ciphertext
-//! are in memory under one reservation. After an error the stored chunks are unreferenced and are freed later.
+//! At most [`CHUNKS_IN_FLIGHT_MAX`] chunks of a body are in memory. A chunk is hashed while it is stored, and the next
+//! chunk arrives meanwhile. The bytes are copied once, into the chunk, because a slice of the connection's read buffer
+//! would keep the whole buffer alive, and the budget does not count that buffer. Until an encrypted chunk is hashed,
+//! both its plaintext and its ciphertext are in memory under one reservation. After an error the stored chunks are
+//! unreferenced and are freed later.
+//!
+//! A chunk reserves its whole size before its first byte arrives, so uploads cannot deadlock on half-filled chunks. If
+//! there is no memory, or the client is slow while others wait for memory, the chunk is filled in the [`Spool`]
+//! instead. It returns to memory when it is complete, so the stored chunks do not depend on the client's speed.
 
 use super::{
     OpError,
-    body::{Body, BodyError, BodyStream},
+    body::{Body, BodyStream},
     digests::{self, BodyHasher},
     encryption::blocks::{BlobCipher, ChunkPosition},
     md5_pool::Md5Pool,
     memory_budget::{MemoryBudget, MemoryReservation},
+    spool::Spool,
 };
 use bulkhead_cell_index::{
     command::Rejection,
     record::{Checksum, Etag},
 };
-use bulkhead_cell_limits::{CHUNKS_IN_FLIGHT_MAX, PART_BYTES_MAX};
-use bytes::{Buf as _, Bytes};
+use bulkhead_cell_limits::{
+    CHUNK_FILL_TIMEOUT, CHUNKS_IN_FLIGHT_MAX, FREE_PERCENT_AFTER_ANY_CLIENT, PART_BYTES_MAX,
+    RUNNING_TRANSFER_MEMORY_WAIT_MAX, SLOW_CHUNK_FILL_TIME,
+};
+use bytes::Bytes;
 use futures::{
-    StreamExt as _, TryStreamExt as _,
+    FutureExt as _, StreamExt as _, TryStreamExt as _,
     stream::{self, Fuse},
 };
 use std::{
     future::{Future, ready},
     pin::pin,
+    time::Duration,
 };
 
 /// Determines whether a body is stored inline, and the size of its chunks otherwise.
@@ -60,6 +69,7 @@ pub async fn receive_and_store<S, F>(
     chunking: ChunkingPolicy,
     cipher: Option<&BlobCipher>,
     budget: &MemoryBudget,
+    spool: &Spool,
     md5_pool: &Md5Pool,
     store: S,
 ) -> Result<VerifiedBody, OpError>
@@ -74,7 +84,7 @@ where
 
     let algorithm = declared_digests.checksum.as_ref().map(|checksum| checksum.algorithm);
     let body_hasher = BodyHasher::new(md5_pool, algorithm, declared_digests.sha256.is_some());
-    let mut reader = ChunkReader::new(stream, declared_len, chunking.chunk_bytes, cipher, budget);
+    let mut reader = ChunkReader::new(stream, declared_len, chunking.chunk_bytes, cipher, budget, spool);
     let first_chunk = reader.next_chunk().await?.unwrap_or_default();
     let fits_inline = chunking.inline_bytes_max.is_some_and(|max| first_chunk.plaintext.len() <= max as usize)
         || first_chunk.plaintext.is_empty();
@@ -147,6 +157,11 @@ pub(super) struct ChunkReader<'a> {
     next_index: u32,
     cipher: Option<&'a BlobCipher>,
     budget: &'a MemoryBudget,
+    spool: &'a Spool,
+    /// The bytes that the current chunk still lacks.
+    missing_bytes: usize,
+    /// Whether the previous chunk was filled slowly in the spool.
+    is_slow: bool,
     /// Bytes received beyond the last chunk.
     buffered: Bytes,
 }
@@ -158,6 +173,7 @@ impl<'a> ChunkReader<'a> {
         chunk_bytes: u32,
         cipher: Option<&'a BlobCipher>,
         budget: &'a MemoryBudget,
+        spool: &'a Spool,
     ) -> Self {
         Self {
             stream: stream.fuse(),
@@ -167,6 +183,9 @@ impl<'a> ChunkReader<'a> {
             next_index: 0,
             cipher,
             budget,
+            spool,
+            missing_bytes: 0,
+            is_slow: false,
             buffered: Bytes::new(),
         }
     }
@@ -175,55 +194,113 @@ impl<'a> ChunkReader<'a> {
         self.received_bytes
     }
 
-    /// Returns the plaintext of the next chunk, and whether it is the last.
-    pub async fn next_plaintext(&mut self) -> Result<Option<(Bytes, bool)>, OpError> {
-        let Some(chunk) = self.next_chunk().await? else { return Ok(None) };
-        Ok(Some((chunk.plaintext, self.is_at_end().await?)))
+    /// Whether all bytes of the body are in chunks. This is known as soon as the last chunk is complete.
+    pub fn is_finished(&self) -> bool {
+        self.stream.is_done() && self.buffered.is_empty()
     }
 
     /// The next chunk, full unless it is the last; `None` at the end of the body.
     async fn next_chunk(&mut self) -> Result<Option<Chunk>, OpError> {
-        // Reserve no more memory than the rest of the declared length, so that a small body uses little of the budget.
-        let remaining_bytes =
-            self.declared_len.map(|declared_len| declared_len - self.received_bytes + self.buffered.len() as u64);
-        let chunk_len = remaining_bytes.map_or(self.chunk_bytes, |remaining_bytes| {
-            u32::try_from(remaining_bytes).unwrap_or(u32::MAX).min(self.chunk_bytes)
-        });
+        let chunk_len = self.begin_chunk();
         if chunk_len == 0 {
             self.is_at_end().await?;
             return Ok(None);
         }
 
-        let reservation = self.budget.acquire(chunk_len).await?;
-        let chunk_len = chunk_len as usize;
-        let mut chunk = Vec::with_capacity(chunk_len);
+        let mut chunk = Vec::new();
+        let reservation = self.try_reserve(chunk_len).await;
+        let is_complete = reservation.is_some() && self.fill_in_memory(&mut chunk).await?;
+        let (chunk, reservation) = match reservation {
+            Some(reservation) if is_complete => (chunk, reservation),
+            reservation => self.fill_in_spool(chunk, reservation, chunk_len).boxed().await?,
+        };
+
+        Ok((!chunk.is_empty()).then(|| self.finish_chunk(chunk, self.is_finished(), reservation)))
+    }
+
+    /// Starts the next chunk, and returns its maximum length. That is no more than the rest of the declared length, so
+    /// that a small body uses little of the budget.
+    pub fn begin_chunk(&mut self) -> u32 {
+        let remaining_bytes = if self.is_finished() { 0 } else { self.remaining_bytes().unwrap_or(u64::MAX) };
+        let chunk_len = u32::try_from(remaining_bytes).unwrap_or(u32::MAX).min(self.chunk_bytes);
+        self.missing_bytes = chunk_len as usize;
+        chunk_len
+    }
+
+    fn remaining_bytes(&self) -> Option<u64> {
+        self.declared_len.map(|declared_len| declared_len - self.received_bytes + self.buffered.len() as u64)
+    }
+
+    /// Reserves memory in which to fill a chunk. Returns `None` if the chunk must be filled in the spool.
+    pub async fn try_reserve(&mut self, bytes: u32) -> Option<MemoryReservation> {
+        if self.is_slow {
+            self.budget.try_acquire_spare(bytes, FREE_PERCENT_AFTER_ANY_CLIENT)
+        } else {
+            self.budget.acquire(bytes).await.ok()
+        }
+    }
+
+    /// Fills `chunk`, for which the caller has reserved memory. Returns `false` if that memory must be released before
+    /// the chunk is complete.
+    pub async fn fill_in_memory(&mut self, chunk: &mut Vec<u8>) -> Result<bool, OpError> {
+        chunk.reserve_exact(self.missing_bytes);
         let budget = self.budget;
-        let mut must_release_memory = pin!(budget.wait_until_must_release());
+        let grace = if self.is_slow { Duration::ZERO } else { CHUNK_FILL_TIMEOUT };
+        let mut must_release = pin!(budget.wait_until_must_release(grace));
 
-        // Without a declared length, only a further read reveals whether a full chunk is the last.
-        let mut is_last = remaining_bytes == Some(chunk_len as u64);
-        while chunk.len() < chunk_len || remaining_bytes.is_none() {
-            let has_more = tokio::select! {
+        loop {
+            let bytes = tokio::select! {
                 biased;
-                has_more = self.fill_buffer() => has_more?,
-                () = &mut must_release_memory => return Err(BodyError::TooSlow.into()),
+                bytes = self.next_bytes() => bytes?,
+                () = &mut must_release => return Ok(false),
             };
-
-            is_last |= !has_more;
-            if !has_more || chunk.len() == chunk_len {
-                break;
-            }
-
-            let copy_len = self.buffered.len().min(chunk_len - chunk.len());
-            chunk.extend_from_slice(&self.buffered[..copy_len]);
-            self.buffered.advance(copy_len);
-            if self.buffered.is_empty() {
-                // Drop the empty slice, because it would keep the connection's read buffer allocated.
-                self.buffered = Bytes::new();
-            }
+            let Some(bytes) = bytes else { break };
+            chunk.extend_from_slice(&bytes);
         }
 
-        Ok((!chunk.is_empty()).then(|| self.finish_chunk(chunk, is_last, reservation)))
+        self.is_slow = false;
+        Ok(true)
+    }
+
+    /// Moves the start of a chunk to the spool, releases `reservation`, and receives the rest there. Returns the
+    /// complete chunk with a new reservation of `reserved_bytes`.
+    pub async fn fill_in_spool(
+        &mut self,
+        chunk: Vec<u8>,
+        reservation: Option<MemoryReservation>,
+        reserved_bytes: u32,
+    ) -> Result<(Vec<u8>, MemoryReservation), OpError> {
+        metrics::counter!("bulkhead_spooled_chunks_total").increment(1);
+        let mut spooled = self.spool.store(chunk).await?;
+        drop(reservation);
+
+        let started_at = self.spool.clock().now();
+        while let Some(bytes) = self.next_bytes().await? {
+            spooled.append(bytes).await?;
+        }
+        self.is_slow = self.spool.clock().now().saturating_duration_since(started_at) > SLOW_CHUNK_FILL_TIME;
+
+        let budget = self.budget.clone().with_timeout(RUNNING_TRANSFER_MEMORY_WAIT_MAX);
+        let reservation = budget.acquire(reserved_bytes).await?;
+        Ok((spooled.into_vec().await?, reservation))
+    }
+
+    /// Returns the next bytes of the current chunk, or `None` if it is complete. Cancelling the call loses no bytes.
+    async fn next_bytes(&mut self) -> Result<Option<Bytes>, OpError> {
+        // If a full chunk may be the last, only a further read reveals whether the body ends.
+        let is_followed_by_chunk = self.missing_bytes == 0 && self.remaining_bytes().is_some_and(|bytes| bytes > 0);
+        if is_followed_by_chunk || !self.fill_buffer().await? || self.missing_bytes == 0 {
+            return Ok(None);
+        }
+
+        // Leave no empty slice behind, because it would keep the connection's read buffer allocated.
+        let bytes = if self.buffered.len() <= self.missing_bytes {
+            std::mem::take(&mut self.buffered)
+        } else {
+            self.buffered.split_to(self.missing_bytes)
+        };
+        self.missing_bytes -= bytes.len();
+        Ok(Some(bytes))
     }
 
     fn finish_chunk(&mut self, plaintext: Vec<u8>, is_last: bool, reservation: MemoryReservation) -> Chunk {

@@ -3,12 +3,14 @@
 use super::*;
 use crate::{
     body::{BodyError, DeclaredChecksum, DeclaredDigests, ExpectedChecksum},
+    encryption::Secret,
     error::DigestKind,
 };
 use bulkhead_cell_index::{
     checksum_hasher::ChecksumHasher,
     record::{ChecksumAlgorithm, ChecksumKind},
 };
+use bulkhead_service::Env;
 use md5::Digest as _;
 use parking_lot::Mutex;
 use std::sync::{
@@ -20,6 +22,10 @@ const CHUNK_BYTES: usize = 4 << 20;
 const INLINE_BYTES: usize = 16 << 10;
 const CHUNKING: ChunkingPolicy =
     ChunkingPolicy { inline_bytes_max: Some(INLINE_BYTES as u32), chunk_bytes: CHUNK_BYTES as u32 };
+
+fn spool() -> Spool {
+    Spool::new(std::env::temp_dir(), Env::for_tests(1))
+}
 
 fn patterned_bytes(len: usize) -> Bytes {
     (0..len).map(|offset| (offset * 31 % 251) as u8).collect()
@@ -41,7 +47,7 @@ async fn store_and_collect_chunks(body: Body, chunking: ChunkingPolicy) -> (Resu
         ready(Ok(()))
     };
 
-    let result = receive_and_store(body, chunking, None, &budget, &Md5Pool::default(), store).await;
+    let result = receive_and_store(body, chunking, None, &budget, &spool(), &Md5Pool::default(), store).await;
     let mut chunks = chunks.into_inner();
     chunks.sort_by_key(|(index, _)| *index);
     assert!(chunks.iter().zip(0..).all(|((index, _), expected)| *index == expected));
@@ -192,6 +198,7 @@ async fn chunk_store_failure_fails_the_upload() {
         CHUNKING,
         None,
         &budget,
+        &spool(),
         &Md5Pool::default(),
         store,
     )
@@ -229,7 +236,9 @@ async fn chunks_in_memory_are_bounded() {
     };
 
     let content = patterned_bytes(total_bytes as usize);
-    receive_and_store(body(&content, None), chunking, None, &budget, &Md5Pool::default(), store).await.expect("stored");
+    receive_and_store(body(&content, None), chunking, None, &budget, &spool(), &Md5Pool::default(), store)
+        .await
+        .expect("stored");
     let peak_stores = peak_stores.into_inner();
     let chunks_in_memory = peak_bytes_reserved.into_inner() / chunk_bytes as usize;
     assert!((2..=CHUNKS_IN_FLIGHT_MAX).contains(&peak_stores), "{peak_stores} chunks were being stored at once");
@@ -247,9 +256,55 @@ async fn small_body_reserves_only_its_own_size() {
         CHUNKING,
         None,
         &budget,
+        &spool(),
         &Md5Pool::default(),
         |_, _| ready(Ok(())),
     )
     .await;
     assert_eq!(result.expect("the body fits in the budget").len, 10);
+}
+
+/// The budget holds two chunks. Each client pauses in every chunk until all clients have reached the same point.
+#[tokio::test(start_paused = true)]
+async fn many_slow_uploads_share_little_memory_and_store_ordinary_chunks() {
+    const UPLOADS: usize = 12;
+    let chunk_bytes = 256 << 10;
+    let chunking = ChunkingPolicy { chunk_bytes, ..CHUNKING };
+    let budget = MemoryBudget::without_small_body_reserve(2 * u64::from(chunk_bytes));
+    let cipher = BlobCipher::new(&Secret::new([7; 32]), 1.into());
+    let barrier = Arc::new(tokio::sync::Barrier::new(UPLOADS));
+    let spool = spool();
+    let md5_pool = Md5Pool::for_simulation();
+
+    let upload = async |number: usize| {
+        let content = patterned_bytes(3 * chunk_bytes as usize - number / 4);
+        let Body { stream, len, declared_digests } = body(&content, number.is_multiple_of(2).then_some(content.len()));
+        let barrier = Arc::clone(&barrier);
+        let stream = stream.then(move |frame| {
+            let barrier = Arc::clone(&barrier);
+            async move {
+                tokio::time::sleep(Duration::from_secs(1)).await;
+                barrier.wait().await;
+                frame
+            }
+        });
+
+        let chunks = Mutex::new(Vec::new());
+        let store = |index, chunk: Bytes| {
+            chunks.lock().push((index, chunk.to_vec()));
+            ready(Ok(()))
+        };
+        let body = Body { stream: stream.boxed(), len, declared_digests };
+        let result = receive_and_store(body, chunking, Some(&cipher), &budget, &spool, &md5_pool, store).await;
+        assert_eq!(result.expect("the upload succeeds").etag.md5, <[u8; 16]>::from(md5::Md5::digest(&content)));
+
+        let expected = (0..).zip(content.chunks(chunk_bytes as usize)).map(|(index, plaintext)| {
+            let position = ChunkPosition { index, len: plaintext.len() as u32, is_last: index == 2 };
+            (index, cipher.encrypt(position, plaintext))
+        });
+        assert!(chunks.into_inner().into_iter().eq(expected), "upload {number}");
+    };
+
+    futures::future::join_all((0..UPLOADS).map(upload)).await;
+    assert_eq!(budget.free_bytes(), 2 * chunk_bytes as usize);
 }

@@ -9,12 +9,16 @@ use bulkhead_cell_index::{
 };
 use bulkhead_cell_limits::dedup::LOOKUP_BATCH_BYTES;
 use bulkhead_cell_ops::{
+    NodeContext,
     body::{Body, DeclaredDigests},
-    copy_object, delete_object, put_object,
+    copy_object, delete_object,
+    memory_budget::{MemoryBudget, MemoryBudgets},
+    put_object,
 };
 use bulkhead_service::Env;
 use bytes::Bytes;
 use futures::{StreamExt as _, stream};
+use std::time::Duration;
 
 fn random_bytes(len: usize) -> Bytes {
     let mut bytes = vec![0; len];
@@ -69,6 +73,37 @@ async fn upload_stores_own_data_if_pack_with_duplicate_data_is_released() {
     put_object::run(cell.node(0), &cell.root_caller(1), request).await.expect("stored");
     assert_eq!(object_record(&cell, "new").await.manifest, None);
     assert!(cell.get(1, "new").await.expect("readable") == data);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn slow_deduplicated_upload_releases_its_memory_and_still_finds_duplicates() {
+    const BUDGET_BYTES: u32 = 16 << 20;
+    let cell = start_deduplicating_cell().await;
+    let data = random_bytes(3 * LOOKUP_BATCH_BYTES as usize);
+    cell.put(0, "start", data.slice(..data.len() / 4)).await.expect("stored");
+
+    // Before each frame, the client waits until another request has got all the memory.
+    let incoming = MemoryBudget::without_small_body_reserve(BUDGET_BYTES.into());
+    let budget = incoming.clone().with_timeout(Duration::from_secs(60));
+    let frames: Vec<Bytes> = data.chunks(900_001).map(|frame| data.slice_ref(frame)).collect();
+    let stream = stream::iter(frames).then(move |frame| {
+        let budget = budget.clone();
+        async move {
+            drop(budget.acquire(BUDGET_BYTES).await.expect("the upload releases its memory"));
+            Ok(frame)
+        }
+    });
+
+    let memory_budgets = MemoryBudgets { incoming, ..cell.node(0).memory_budgets.clone() };
+    let node = NodeContext { memory_budgets, ..cell.node(0).clone() };
+    let len = Some(data.len() as u64);
+    let body = Body { stream: stream.boxed(), len, declared_digests: DeclaredDigests::default() };
+    let request = put_object::Request::new("bucket".into(), "slow".into(), body);
+    put_object::run(&node, &cell.root_caller(1), request).await.expect("stored");
+
+    let first_source = |object: Object| object.runs(0..1)[0].source.map(|source| source.segment.blob);
+    assert_eq!(first_source(object_record(&cell, "slow").await), first_source(object_record(&cell, "start").await));
+    assert!(cell.get(1, "slow").await.expect("readable") == data);
 }
 
 #[tokio::test(flavor = "multi_thread")]
