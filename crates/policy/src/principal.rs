@@ -259,8 +259,7 @@ impl Principal {
 
         let identity = match caller.caller {
             Caller::Authenticated(identity) => identity,
-            Caller::WebIdentity(web_identity) if matches!(self, Self::IdentityProvider(arn) if *arn == web_identity.provider_arn) =>
-            {
+            Caller::WebIdentity(token) if matches!(self, Self::IdentityProvider(arn) if *arn == token.provider_arn) => {
                 return PrincipalMatch::Direct;
             }
             Caller::Service(_) if matches!(self, Self::LogDelivery | Self::Replication) => {

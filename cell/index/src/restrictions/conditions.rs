@@ -26,7 +26,8 @@ pub fn condition_covers(wide: &Value, narrow: &Value) -> bool {
 
         let (superset, subset) =
             if is_negated(operator) { (narrow_values, wide_values) } else { (wide_values, narrow_values) };
-        as_list(subset).iter().all(|value| is_covered_by(operator, value, superset))
+        let superset = ParsedValue::list(operator, superset);
+        as_list(subset).iter().all(|value| ParsedValue::new(operator, value).is_covered_by(&superset))
     })
 }
 
@@ -48,11 +49,9 @@ pub fn intersection(condition: &Value, other: &Value) -> Option<Value> {
                 Some(existing_values) if is_negated(operator) => union_values(existing_values, other_values),
                 Some(existing_values) => {
                     let covered_values = |values, others| {
-                        as_list(values)
-                            .iter()
-                            .filter(|candidate| is_covered_by(operator, candidate, others))
-                            .cloned()
-                            .collect()
+                        let others = ParsedValue::list(operator, others);
+                        let is_covered = |value: &&Value| ParsedValue::new(operator, value).is_covered_by(&others);
+                        as_list(values).iter().filter(is_covered).cloned().collect()
                     };
 
                     union_values(
@@ -97,10 +96,11 @@ pub fn with_overlap_patterns(condition: &Value, other: &Value) -> Value {
 pub fn differences(condition: &Value, other: &Value) -> impl Iterator<Item = Value> {
     condition_tests(condition).filter(|(operator, ..)| !is_negated(operator)).filter_map(
         move |(operator, key, values)| {
-            let other_values = other[operator].get(key)?;
+            let other_values = ParsedValue::list(operator, other[operator].get(key)?);
             let is_shared = |value| {
-                is_covered_by(operator, value, other_values)
-                    || as_list(other_values).iter().any(|candidate| is_covered_by(operator, candidate, value))
+                let elements = ParsedValue::list(operator, value);
+                ParsedValue::new(operator, value).is_covered_by(&other_values)
+                    || other_values.iter().any(|candidate| candidate.is_covered_by(&elements))
             };
             let remaining_values: Vec<_> = as_list(values).iter().filter(|value| !is_shared(*value)).cloned().collect();
 
@@ -132,36 +132,74 @@ fn passes_without_key(operator: &str) -> bool {
     Operator::parse(operator).is_some_and(|operator| operator.if_exists || operator.quantifier == Some(Quantifier::All))
 }
 
-/// Whether one of `values` matches every request that `value` matches.
-fn is_covered_by(operator: &str, value: &Value, values: &Value) -> bool {
-    let text = |value: &Value| value.as_str().map_or_else(|| value.to_string(), str::to_owned);
-    let narrow = text(value);
-    let test = Operator::parse(operator).map_or(ConditionTest::Equals, |operator| operator.test);
-
-    as_list(values).iter().map(text).any(|wide| wide == narrow || value_covers(test, &wide, &narrow))
+/// A value of a test. Lists can have thousands of values and are compared in pairs, so each is parsed only once.
+struct ParsedValue {
+    text: String,
+    meaning: Meaning,
 }
 
-fn value_covers(test: ConditionTest, wide: &str, narrow: &str) -> bool {
-    let number = |text: &str| text.parse::<f64>().ok();
-    match test {
-        ConditionTest::Equals => false,
-        ConditionTest::EqualsIgnoreCase | ConditionTest::Bool | ConditionTest::Null => {
-            wide.to_lowercase() == narrow.to_lowercase()
+enum Meaning {
+    Literal,
+    Lowercase(String),
+    Pattern,
+    Network(Option<String>),
+    Number(Comparison, Option<f64>),
+    /// In nanoseconds since 1970.
+    Date(Comparison, Option<i128>),
+}
+
+impl ParsedValue {
+    fn new(operator: &str, value: &Value) -> Self {
+        let text = value.as_str().map_or_else(|| value.to_string(), str::to_owned);
+        let meaning = match Operator::parse(operator).map_or(ConditionTest::Equals, |operator| operator.test) {
+            ConditionTest::Equals => Meaning::Literal,
+            ConditionTest::EqualsIgnoreCase | ConditionTest::Bool | ConditionTest::Null => {
+                Meaning::Lowercase(text.to_lowercase())
+            }
+            ConditionTest::Like | ConditionTest::Arn if text.contains(['*', '?']) => Meaning::Pattern,
+            ConditionTest::Like | ConditionTest::Arn => Meaning::Literal,
+            ConditionTest::IpAddress => Meaning::Network(network_bits(&text)),
+            ConditionTest::Number(comparison) => Meaning::Number(comparison, text.parse().ok()),
+            ConditionTest::Date(comparison) => {
+                Meaning::Date(comparison, parse_date(&text).map(|date| date.unix_timestamp_nanos()))
+            }
+        };
+        Self { text, meaning }
+    }
+
+    fn list(operator: &str, values: &Value) -> Vec<Self> {
+        as_list(values).iter().map(|value| Self::new(operator, value)).collect()
+    }
+
+    /// Whether one of `values`, which belong to the same operator, matches every request that this value matches.
+    fn is_covered_by(&self, values: &[Self]) -> bool {
+        values.iter().any(|wide| wide.text == self.text || wide.covers(self))
+    }
+
+    fn covers(&self, narrow: &Self) -> bool {
+        match (&self.meaning, &narrow.meaning) {
+            (Meaning::Pattern, _) => pattern_covers(&self.text, &narrow.text),
+            (Meaning::Lowercase(wide), Meaning::Lowercase(narrow)) => wide == narrow,
+            (Meaning::Network(Some(wide)), Meaning::Network(Some(narrow))) => narrow.starts_with(wide),
+            (Meaning::Number(comparison, wide), Meaning::Number(_, narrow)) => {
+                bound_covers(*comparison, *wide, *narrow)
+            }
+            (Meaning::Date(comparison, wide), Meaning::Date(_, narrow)) => bound_covers(*comparison, *wide, *narrow),
+            (
+                Meaning::Literal
+                | Meaning::Lowercase(_)
+                | Meaning::Network(_)
+                | Meaning::Number(..)
+                | Meaning::Date(..),
+                _,
+            ) => false,
         }
-        ConditionTest::Like | ConditionTest::Arn => pattern_covers(wide, narrow),
-        ConditionTest::IpAddress => network_covers(wide, narrow),
-        ConditionTest::Number(comparison) => bound_covers(comparison, number(wide), number(narrow)),
-        ConditionTest::Date(comparison) => bound_covers(comparison, parse_date(wide), parse_date(narrow)),
     }
 }
 
 fn bound_covers<T: PartialOrd>(comparison: Comparison, wide: Option<T>, narrow: Option<T>) -> bool {
     let ordering = narrow.zip(wide).and_then(|(narrow, wide)| narrow.partial_cmp(&wide));
     ordering.is_some_and(|ordering| ordering.is_eq() || comparison.holds(ordering))
-}
-
-fn network_covers(wide: &str, narrow: &str) -> bool {
-    network_bits(wide).zip(network_bits(narrow)).is_some_and(|(wide, narrow)| narrow.starts_with(&wide))
 }
 
 /// The IP version of a network, followed by the bits of its prefix.
