@@ -18,6 +18,7 @@ use crate::{
     peer_transport::PeerTransport,
     repair::RepairReadCounts,
     repair_queue::{MissingCopy, RepairQueue},
+    upload_pacer::UploadPacer,
 };
 use arc_swap::ArcSwapOption;
 use bulkhead_cell_limits::{REPLICA_TIMEOUT_MAX, THIRD_COPY_BYTES_MAX};
@@ -53,6 +54,7 @@ pub(super) struct ChunkStoreInner {
     pub is_standalone: AtomicBool,
     pub circuit_breakers: PeerCircuitBreakers,
     pub disk_space: DiskSpaceTracker,
+    pub upload_pacer: UploadPacer,
     pub repair_queue: RepairQueue,
     /// Limits the total bytes of the third copies that are still being written after their puts were acknowledged.
     pub third_copy_memory_permits: Arc<Semaphore>,
@@ -94,6 +96,7 @@ impl ChunkStore {
             is_standalone: AtomicBool::new(false),
             circuit_breakers: PeerCircuitBreakers::default(),
             disk_space: DiskSpaceTracker::default(),
+            upload_pacer: UploadPacer::default(),
             repair_queue: RepairQueue::new(node),
             third_copy_memory_permits: Arc::new(Semaphore::new(THIRD_COPY_BYTES_MAX)),
             peer_buffer_bytes: AtomicUsize::new(THIRD_COPY_BYTES_MAX),

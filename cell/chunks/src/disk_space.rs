@@ -3,13 +3,13 @@
 //! fail for lack of space, so writes are accepted only while a majority of all nodes and a majority of the Raft voters
 //! have space.
 
-use super::ChunkStore;
+use super::{ChunkStore, upload_pacer::UploadPacer};
 use bulkhead_cell_limits::FAILED_SPACE_POLLS_MAX;
 use bulkhead_model::{NodeId, api::cell::Member};
 use bulkhead_raft_store::PeerStatusExchange;
 use parking_lot::Mutex;
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::BTreeMap,
     sync::atomic::{AtomicBool, Ordering},
 };
 use tokio::time::Instant;
@@ -32,9 +32,6 @@ struct NodeSpaceState {
     is_full: bool,
     /// The number of requests that have failed since the node's last response.
     consecutive_failed_polls: u32,
-    /// The bytes that the node must free to have space again, as of the last round of polling. `None` if the node did
-    /// not respond.
-    shortfall_bytes: Option<u64>,
 }
 
 /// Encodes a node's response: a byte that is 0 if its disk is full, and the shortfall as a big-endian `u64`.
@@ -56,16 +53,10 @@ impl DiskSpaceTracker {
             let previous_state = previous_states.get(node).copied().unwrap_or_default();
             let is_voter = is_voter(*node);
             let state = match *report {
-                Some(shortfall) => NodeSpaceState {
-                    is_voter,
-                    is_full: shortfall > 0,
-                    consecutive_failed_polls: 0,
-                    shortfall_bytes: Some(shortfall),
-                },
+                Some(shortfall) => NodeSpaceState { is_voter, is_full: shortfall > 0, consecutive_failed_polls: 0 },
                 None => NodeSpaceState {
                     is_voter,
                     consecutive_failed_polls: previous_state.consecutive_failed_polls.saturating_add(1),
-                    shortfall_bytes: None,
                     ..previous_state
                 },
             };
@@ -93,17 +84,6 @@ impl DiskSpaceTracker {
             tracing::warn!(is_scarce, full, silent = unresponsive, "the cell's disk-full status changed");
         }
     }
-
-    /// Returns the bytes that each node must free so that a majority has space. Returns `None` if too few nodes have
-    /// reported their shortfall.
-    fn shortfall(&self) -> Option<u64> {
-        let [all_nodes_shortfall, voters_shortfall] = all_nodes_and_voters(&self.node_states.lock()).map(|nodes| {
-            let mut shortfalls: Vec<_> = nodes.iter().filter_map(|node_state| node_state.shortfall_bytes).collect();
-            shortfalls.sort_unstable();
-            shortfalls.get(nodes.len() / 2).copied()
-        });
-        Some(all_nodes_shortfall?.max(voters_shortfall?)).filter(|shortfall| *shortfall > 0)
-    }
 }
 
 /// Returns the states of all nodes, and those of the voters only. A majority of each set must have space.
@@ -126,15 +106,8 @@ impl ChunkStore {
         self.inner.disk_space.is_scarce.load(Ordering::Relaxed)
     }
 
-    /// Returns the bytes of objects that must be deleted to end the shortage of space. Returns `None` if there is no
-    /// shortage or the amount is unknown.
-    pub fn bytes_to_free(&self) -> Option<u64> {
-        let shortfall = self.inner.disk_space.shortfall()?;
-        let topology = self.inner.topology.load_full()?;
-        // Each object is stored once per AZ and spread over that AZ's nodes, so multiply the per-node shortfall by the
-        // number of nodes per AZ.
-        let azs: BTreeSet<_> = topology.members().map(|member| &member.az).collect();
-        Some(shortfall.saturating_mul(topology.members().len().div_ceil(azs.len().max(1)) as u64))
+    pub fn upload_pacer(&self) -> &UploadPacer {
+        &self.inner.upload_pacer
     }
 }
 
@@ -201,10 +174,7 @@ mod tests {
             let report = |is_full: bool| Some(u64::from(is_full));
             let responses: Vec<_> = (1..=9).map(|node| (NodeId(node), report(full_nodes.contains(&node)))).collect();
             tracker.record_poll_results(&responses, |node| node.0 <= 3);
-            assert_eq!(
-                (tracker.is_scarce.load(Ordering::Relaxed), tracker.shortfall().is_some()),
-                (expected, expected)
-            );
+            assert_eq!(tracker.is_scarce.load(Ordering::Relaxed), expected);
         }
     }
 
@@ -227,20 +197,5 @@ mod tests {
 
         assert!(is_scarce_after_round(None, None));
         assert!(!is_scarce_after_round(None, Some(true)));
-    }
-
-    #[test]
-    fn shortfall_is_known_only_if_a_majority_reports_it() {
-        let tracker = DiskSpaceTracker::default();
-        for (responses, expected) in [
-            ([Some(9), Some(1), Some(5)], Some(5)),
-            ([Some(9), None, None], None),
-            ([Some(9), Some(0), Some(5)], Some(5)),
-            ([Some(9), Some(0), None], Some(9)),
-            ([Some(9), Some(0), Some(0)], None),
-        ] {
-            tracker.record_poll_results(&(1..).map(NodeId).zip(responses).collect::<Vec<_>>(), |_| true);
-            assert_eq!(tracker.shortfall(), expected, "{responses:?}");
-        }
     }
 }

@@ -8,8 +8,8 @@ use crate::{
 use bulkhead_cell_limits::{
     DISK_RESERVE_BYTES,
     standalone::{
-        EXTENT_BYTES_MIN, EXTENT_DISK_DIVISOR, EXTENT_FREE_SPACE_DIVISOR, INLINE_SPACE_DIVISOR, JOURNAL_DISK_DIVISOR,
-        RESERVE_BYTES_MIN, RESERVE_DISK_DIVISOR,
+        EXTENT_BYTES_MIN, EXTENT_DISK_DIVISOR, EXTENT_FREE_SPACE_DIVISOR, INLINE_BYTES_PER_FREE_BYTE,
+        JOURNAL_DISK_DIVISOR, RESERVE_BYTES_MIN, RESERVE_DISK_DIVISOR,
     },
 };
 use std::sync::atomic::Ordering;
@@ -45,7 +45,7 @@ impl ChunkStore {
     /// chunks, whose space is checked at each write and is freed soon after a deletion. `None` on other nodes.
     pub fn inline_bytes_max(&self) -> Option<u64> {
         let disk = self.is_standalone().then(|| self.local_store().first_disk())?;
-        Some(disk.free_bytes()?.saturating_sub(disk.config.reserve_bytes()) / INLINE_SPACE_DIVISOR)
+        Some(disk.free_bytes()?.saturating_sub(disk.config.reserve_bytes()).saturating_mul(INLINE_BYTES_PER_FREE_BYTE))
     }
 
     /// Returns the size to which a standalone node limits each journal of requests. `None` on other nodes.

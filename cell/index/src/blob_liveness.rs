@@ -1,10 +1,11 @@
 //! Decides, from one state of the index, whether bytes in the chunk store are referenced, may still become referenced,
 //! or can be freed. Each blob is written during an upload epoch, a period that belongs to one node.
 //!
-//! Invariant: bytes that are [`GcVerdict::Collectable`] in one state are not referenced in any later state. Their epoch
-//! is closed in that state and therefore in all later ones, and a new reference requires an open epoch. A decision
-//! based on a stale state may therefore keep garbage, but never frees live data. The same applies to the full copies of
-//! an erasure-coded blob, because a blob never returns to an earlier coding phase.
+//! Invariant: bytes that are [`GcVerdict::Collectable`] in one state are not referenced in any later state. A first
+//! reference requires an open epoch and no record of the blob. A closed epoch stays closed, and the record of a
+//! released blob is kept until its epoch is closed. A decision based on a stale state may therefore keep garbage, but
+//! never frees live data. The same applies to the full copies of an erasure-coded blob, because a blob never returns to
+//! an earlier coding phase.
 
 use super::{
     bookkeeping::BlobState,
@@ -12,12 +13,13 @@ use super::{
     format,
     keys::{self, entry_with_prefix},
     record::{BlobId, Segment, UploadEpoch},
+    running_reads::UnreadGarbage,
     view::IndexView,
 };
 use bulkhead_model::Timestamp;
 use bulkhead_raft_store::{StateReader, StoreError};
 use bulkhead_service::env::Clock;
-use std::{collections::BTreeSet, ops::Range, time::Duration};
+use std::{collections::BTreeSet, ops::Range, sync::Arc, time::Duration};
 
 /// Returns whether `epoch` is closed, so that its blobs cannot get their first reference any more. `last_upload_epoch`
 /// is the newest upload epoch in this state of the index. A newer one counts as open.
@@ -81,6 +83,7 @@ pub struct BlobLiveness<R> {
     /// [`GcProtectedEpochs`](crate::cell_recovery::GcProtectedEpochs).
     gc_protected_epochs: Range<u64>,
     grace_period: Duration,
+    unread_garbage: Option<Arc<UnreadGarbage>>,
     has_erasure_coding: bool,
 }
 
@@ -102,6 +105,7 @@ impl<R: StateReader> BlobLiveness<R> {
             open_upload_epochs,
             gc_protected_epochs,
             grace_period,
+            unread_garbage: None,
             has_erasure_coding,
         })
     }
@@ -115,6 +119,25 @@ impl<R: StateReader> BlobLiveness<R> {
         let protection = keys::meta::gc_protected_epochs().get(self.view.reader())?;
         let protection = protection.filter(|protection| clock.expiry_time_at(self.now) < protection.expires_at);
         Ok(Self { gc_protected_epochs: protection.map_or(0..0, |protection| protection.epochs), ..self })
+    }
+
+    /// Ends the grace period of the garbage that no read uses. The set is ignored if the index's time has been set back
+    /// since it was determined.
+    #[must_use]
+    pub fn with_unread_garbage(self, garbage: Arc<UnreadGarbage>) -> Self {
+        Self { unread_garbage: Some(garbage).filter(|garbage| garbage.released_before <= self.now), ..self }
+    }
+
+    /// Whether it is known for all blobs that were released at this time whether they can be freed.
+    pub fn is_release_settled(&self, released_at: Timestamp) -> bool {
+        self.is_past_grace_period(released_at, Duration::ZERO)
+            || self.unread_garbage.as_ref().is_some_and(|garbage| released_at < garbage.released_before)
+    }
+
+    /// Whether the chunks of a released blob can be freed.
+    pub fn can_free(&self, blob: BlobId, released_at: Timestamp) -> bool {
+        self.is_past_grace_period(released_at, Duration::ZERO)
+            || self.unread_garbage.as_ref().is_some_and(|garbage| garbage.contains(blob, released_at))
     }
 
     /// The index's own time in this state, which is that of its last command.
@@ -143,9 +166,7 @@ impl<R: StateReader> BlobLiveness<R> {
         let kept_if = |is_kept| if is_kept { GcVerdict::NotYetCollectable } else { GcVerdict::Collectable };
         Ok(match self.state(blob)? {
             Some(BlobState::Referenced { .. }) => GcVerdict::Referenced,
-            Some(BlobState::Released { at }) => {
-                kept_if(!self.is_epoch_closed(blob.epoch) || !self.is_past_grace_period(at, Duration::ZERO))
-            }
+            Some(BlobState::Released { at }) => kept_if(!self.can_free(blob, at)),
             None => kept_if(!self.is_epoch_closed(blob.epoch) || self.gc_protected_epochs.contains(&blob.epoch.0)),
         })
     }

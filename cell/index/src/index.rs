@@ -15,10 +15,13 @@ use crate::{
     floor_hold::{self, Verdict},
     keys,
     ownership_gate::OwnershipGate,
-    read_scope, upgrade,
+    raw_usage::UnfreedGarbage,
+    read_scope,
+    running_reads::RunningReads,
+    upgrade,
 };
-use bulkhead_model::{AccountId, Epoch, NodeId, RequestId, Timestamp, clock::ClockJump};
-use bulkhead_raft_store::{ProposeError, ReadError, Replica, SharedState, View};
+use bulkhead_model::{AccountId, Epoch, NodeId, RequestId, Timestamp, clock::ClockJump, raw_space::RawSpaceUsage};
+use bulkhead_raft_store::{ProposeError, ReadError, Replica, SharedState, StoreError, View};
 use bulkhead_service::Env;
 use bytes::Bytes;
 use std::sync::Arc;
@@ -70,6 +73,8 @@ pub struct IndexHandle {
     env: Env,
     node: NodeId,
     upload_epochs: Arc<UploadEpochs>,
+    running_reads: Arc<RunningReads>,
+    unfreed_garbage: Arc<parking_lot::Mutex<UnfreedGarbage>>,
     ownership_gate: OwnershipGate,
     /// The last state of a node that was expelled from its Raft group. If set, all reads return this state.
     expelled_state: Option<SharedState>,
@@ -86,6 +91,8 @@ impl IndexHandle {
             env,
             node,
             upload_epochs,
+            running_reads: Arc::default(),
+            unfreed_garbage: Arc::default(),
             ownership_gate: OwnershipGate::default(),
             expelled_state: None,
             floor_hold_turn: Arc::default(),
@@ -225,7 +232,8 @@ impl IndexHandle {
         if self.expelled_state.is_some() {
             return Ok(self.local_view());
         }
-        Ok(IndexView::new(self.replica.linearizable_view(deadline).await?))
+        let generation = self.running_reads.view_generation();
+        Ok(IndexView::in_generation(generation, self.replica.linearizable_view(deadline).await?))
     }
 
     /// Returns a view that is as good as a linearizable one for reading the objects of this bucket, if this node has a
@@ -233,12 +241,33 @@ impl IndexHandle {
     pub fn leased_view(&self, bucket: &str) -> Option<IndexView> {
         // After an error, the caller's linearizable read repeats the lookup and reports it.
         let find_scope = |view: &View| Some(read_scope::of_bucket(keys::buckets::by_name(bucket).get(view).ok()??.id));
-        self.replica.leased_view(&find_scope).filter(|_| self.expelled_state.is_none()).map(IndexView::new)
+        let generation = self.running_reads.view_generation();
+        let view = self.replica.leased_view(&find_scope).filter(|_| self.expelled_state.is_none())?;
+        Some(IndexView::in_generation(generation, view))
     }
 
     /// Returns a view of this node's own replica, which may be stale. Used for credentials and metrics.
     pub fn local_view(&self) -> IndexView {
-        IndexView::new(self.expelled_state.clone().map_or_else(|| self.replica.local_view(), Into::into))
+        let generation = self.running_reads.view_generation();
+        let view = self.expelled_state.clone().map_or_else(|| self.replica.local_view(), Into::into);
+        IndexView::in_generation(generation, view)
+    }
+
+    pub fn running_reads(&self) -> &Arc<RunningReads> {
+        &self.running_reads
+    }
+
+    /// Returns the raw usage of the local index, without the garbage that this node has already freed.
+    ///
+    /// # Errors
+    /// Fails if the store cannot be read.
+    pub fn raw_usage(&self) -> Result<RawSpaceUsage, StoreError> {
+        let usage = self.local_view().raw_usage()?;
+        Ok(RawSpaceUsage { garbage_raw_bytes: self.unfreed_garbage.lock().part_of(usage.garbage_raw_bytes), ..usage })
+    }
+
+    pub fn set_unfreed_garbage(&self, garbage: UnfreedGarbage) {
+        *self.unfreed_garbage.lock() = garbage;
     }
 
     /// Opens another upload epoch for this node, and closes the node's upload epochs that no upload uses. The first

@@ -5,6 +5,22 @@ use crate::{coding, view::IndexView};
 use bulkhead_model::raw_space::{RawSpaceBudget, RawSpaceUsage};
 use bulkhead_raft_store::StoreError;
 
+/// A measurement of how much garbage still takes space. The index counts a blob until its garbage row is deleted, which
+/// can be hours after its chunks were freed.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct UnfreedGarbage {
+    pub raw_bytes: u64,
+    /// What the index counted at the time of the measurement.
+    pub of_raw_bytes: u64,
+}
+
+impl UnfreedGarbage {
+    /// Returns the unfreed part of the garbage that the index counts now.
+    pub(crate) fn part_of(self, counted_raw_bytes: u64) -> u64 {
+        (self.raw_bytes + counted_raw_bytes.saturating_sub(self.of_raw_bytes)).min(counted_raw_bytes)
+    }
+}
+
 impl IndexView {
     /// # Errors
     /// Fails if the store cannot be read.

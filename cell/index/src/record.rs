@@ -93,6 +93,15 @@ impl Layout {
             Self::Segments(segments) => segments.len(),
         }
     }
+
+    /// Returns the blobs that are in the chunk store.
+    pub fn chunked_blobs(&self) -> impl Iterator<Item = BlobId> {
+        let segments = match self {
+            Self::Inline(_) => &[][..],
+            Self::Segments(segments) => segments,
+        };
+        segments.iter().map(|segment| segment.blob)
+    }
 }
 
 /// An MD5 and, for a multipart object, the number of parts. It is formatted as `"<md5>"` or `"<md5>-<parts>"`.

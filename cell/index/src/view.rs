@@ -24,6 +24,7 @@ use super::{
         Account, AccountSettingsRecord, BlobId, Bucket, BucketId, Credential, Object, OpenUploadEpoch, Part,
         RateLimitsRecord, Upload, UploadEpoch, UploadId, Usage,
     },
+    running_reads::ViewGeneration,
     version::{ClientVersionId, Tags, Versioning},
     version_lookup::{self, StoredVersion},
     website::WebsiteConfig,
@@ -43,11 +44,17 @@ pub struct IndexView<R = View> {
     reader: R,
     /// The bucket whose objects are shown as they were at a past time.
     point_in_time_bucket: Option<Box<PointInTimeBucket>>,
+    /// Keeps the blobs that this view shows from being freed early.
+    _generation: Option<ViewGeneration>,
 }
 
 impl<R: StateReader> IndexView<R> {
     pub fn new(reader: R) -> Self {
-        Self { reader, point_in_time_bucket: None }
+        Self { reader, point_in_time_bucket: None, _generation: None }
+    }
+
+    pub(crate) fn in_generation(generation: ViewGeneration, reader: R) -> Self {
+        Self { reader, point_in_time_bucket: None, _generation: Some(generation) }
     }
 
     /// Returns a view that shows this bucket's objects and listings as they were at the time `bucket.as_of`.

@@ -7,6 +7,7 @@ use super::{
     chunk_survey::{ChunkSurvey, CopyStatus},
     per_disk::{DiskJob, PerDiskWorkers},
     read_blocking,
+    space::plan,
 };
 use async_trait::async_trait;
 use bulkhead_cell_chunks::{
@@ -15,8 +16,8 @@ use bulkhead_cell_chunks::{
 use bulkhead_cell_index::blob_liveness::{BlobLiveness, GcVerdict};
 use bulkhead_cell_limits::{
     COMPACTION_BYTES_PER_SECOND_MAX, COMPACTION_INTERVAL, COMPACTION_LIVE_PERCENT_THRESHOLD, COMPACTION_STEP_BYTES,
-    COMPACTION_THROTTLED_BYTES_PER_SECOND, LOW_SPACE_COMPACTION_LIVE_PERCENT, LOW_SPACE_FREE_PERCENT,
-    PREFILL_STEPS_MAX, PREFILLED_EXTENT_BYTES_MIN, TRASH_CHECK_TIMEOUT, URGENT_COMPACTION_FREE_PERCENT,
+    COMPACTION_THROTTLED_BYTES_PER_SECOND, PREFILL_STEPS_MAX, PREFILLED_EXTENT_BYTES_MIN, TRASH_CHECK_TIMEOUT,
+    space::{SHORT_SPACE_COMPACTION_LIVE_PERCENT, SHORT_SPACE_INTERVAL},
 };
 use bulkhead_model::settings::COMPACTION_PACE;
 use std::{sync::Arc, time::Duration};
@@ -30,14 +31,16 @@ impl ReferenceChecker for IndexReferenceChecker {
     /// Returns all chunks except those that the index reports as collectable, which can never be referenced again, and
     /// those that other nodes store instead of this one.
     async fn needed_chunks(&self, ids: &[ChunkId]) -> Result<Vec<ChunkId>, String> {
-        let JobContext { index, chunks, env, grace_period, .. } = &self.0;
+        let JobContext { index, chunks, stats, env, grace_period, .. } = &self.0;
+        let unread_garbage = stats.space.policy().unread_garbage;
         let view =
             index.linearizable_view(env.clock.now() + TRASH_CHECK_TIMEOUT).await.map_err(|error| error.to_string())?;
         let ids = ids.to_vec();
         let grace_period = *grace_period;
         let clock = env.clock.clone();
         let needed = read_blocking(&env.tasks, move || {
-            let blob_liveness = BlobLiveness::new(view, grace_period)?.with_expiry_time_of(&clock)?;
+            let blob_liveness =
+                BlobLiveness::new(view, grace_period)?.with_expiry_time_of(&clock)?.with_unread_garbage(unread_garbage);
             let mut needed = Vec::new();
             for id in ids {
                 if blob_liveness.verdicts(id.blob.into())?.for_copy_or_shard(id.as_shard().is_some())
@@ -127,13 +130,12 @@ impl DiskJob for DiskCompaction {
     async fn step(&mut self) -> Result<Duration, String> {
         let JobContext { chunks, stats, tenant_load, settings, .. } = &self.cx;
         let pace = settings.selected_option(&COMPACTION_PACE, None, None);
-        let free_percent = free_percent(&self.disk);
-        let (bytes_per_second, class) = rate_and_io_class(pace, tenant_load.is_node_saturated(), free_percent);
-        let live_percent_max = if free_percent < LOW_SPACE_FREE_PERCENT {
-            LOW_SPACE_COMPACTION_LIVE_PERCENT
-        } else {
-            COMPACTION_LIVE_PERCENT_THRESHOLD
-        };
+        let policy = stats.space.policy();
+        let space = chunks.local_store().space_of(&self.disk);
+        let is_urgent = space.is_some_and(|space| plan::is_compaction_urgent(space, policy.disk_bytes_per_second));
+        let (bytes_per_second, class) = rate_and_io_class(pace, tenant_load.is_node_saturated(), is_urgent);
+        let live_percent_max =
+            if is_urgent { SHORT_SPACE_COMPACTION_LIVE_PERCENT } else { COMPACTION_LIVE_PERCENT_THRESHOLD };
         let budget = CompactionBudget { bytes_max: COMPACTION_STEP_BYTES, bytes_per_second_max: bytes_per_second };
         let result = self.disk.compact_once_with(budget, class, live_percent_max).await;
         for chunk in &result.damaged_chunks {
@@ -148,6 +150,11 @@ impl DiskJob for DiskCompaction {
             CompactionOutcome::Sealed(_) | CompactionOutcome::BudgetExhausted(_) | CompactionOutcome::Trashed(_) => {
                 Ok(Duration::ZERO)
             }
+            CompactionOutcome::NothingToCompact | CompactionOutcome::TrashFull | CompactionOutcome::DiskFull
+                if policy.is_space_short() =>
+            {
+                Ok(SHORT_SPACE_INTERVAL)
+            }
             CompactionOutcome::NothingToCompact => Ok(self.prefill().await),
             // Compaction cannot proceed until space is freed, so wait before the next step.
             CompactionOutcome::TrashFull | CompactionOutcome::DiskFull => Ok(COMPACTION_INTERVAL),
@@ -156,24 +163,11 @@ impl DiskJob for DiskCompaction {
     }
 }
 
-/// The percentage of the space of a disk that is free, not counting the reserved space. A disk whose size is unknown
-/// counts as empty.
-fn free_percent(disk: &DiskStore) -> u64 {
-    let stats = disk.stats();
-    let usable = |bytes: u64| bytes.saturating_sub(stats.reserve_bytes);
-    stats
-        .free_bytes
-        .map(usable)
-        .zip(stats.total_bytes.map(usable))
-        .and_then(|(free, total)| free.saturating_mul(100).checked_div(total))
-        .unwrap_or(100)
-}
-
 /// Returns the maximum rate in bytes per second and the I/O class of compaction. `pace` is the value of the compaction
 /// setting: `gentle`, `normal` or `eager`.
-fn rate_and_io_class(pace: &str, is_saturated: bool, free_percent: u64) -> (u64, IoClass) {
-    let is_slow = pace == "gentle" || (is_saturated && free_percent >= URGENT_COMPACTION_FREE_PERCENT);
-    let is_urgent = pace == "eager" || free_percent < URGENT_COMPACTION_FREE_PERCENT;
+fn rate_and_io_class(pace: &str, is_saturated: bool, is_urgent: bool) -> (u64, IoClass) {
+    let is_slow = pace == "gentle" || (is_saturated && !is_urgent);
+    let is_urgent = pace == "eager" || is_urgent;
     (
         if is_slow { COMPACTION_THROTTLED_BYTES_PER_SECOND } else { COMPACTION_BYTES_PER_SECOND_MAX },
         if is_urgent { IoClass::Urgent } else { IoClass::Background },
@@ -221,19 +215,19 @@ mod tests {
         };
         assert_eq!((choices, default), (&["gentle", "normal", "eager"][..], "normal"));
 
-        let rates_and_classes = ["gentle", "normal", "eager"].map(|pace| rate_and_io_class(pace, false, 50));
+        let rates_and_classes = ["gentle", "normal", "eager"].map(|pace| rate_and_io_class(pace, false, false));
         assert_eq!(
             rates_and_classes,
             [(min_rate, IoClass::Background), (max_rate, IoClass::Background), (max_rate, IoClass::Urgent)]
         );
 
         assert!(
-            choices.iter().all(|pace| rate_and_io_class(pace, true, 50).0 == min_rate),
+            choices.iter().all(|pace| rate_and_io_class(pace, true, false).0 == min_rate),
             "compaction slows down on a saturated node"
         );
 
         assert_eq!(
-            rate_and_io_class("normal", true, URGENT_COMPACTION_FREE_PERCENT - 1),
+            rate_and_io_class("normal", true, true),
             (max_rate, IoClass::Urgent),
             "compaction runs at full speed if the disk is nearly full"
         );

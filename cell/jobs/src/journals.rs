@@ -1,10 +1,13 @@
 //! Flushes the node's request journals (the audit journal of changes, and the access log journal) to disk, keeps them
 //! within their disk space, and refreshes the list of buckets with access logging.
 
-use super::Job;
+use super::{Job, stats::SharedJobState};
 use bulkhead_cell_chunks::ChunkStore;
 use bulkhead_cell_index::index::IndexHandle;
-use bulkhead_cell_limits::journals::{JOURNAL_SYNC_INTERVAL, UNDELIVERED_BYTES_MAX};
+use bulkhead_cell_limits::{
+    journals::{JOURNAL_SYNC_INTERVAL, UNDELIVERED_BYTES_MAX},
+    space::SHORT_SPACE_JOURNAL_DIVISOR,
+};
 use bulkhead_cell_ops::journal::Journals;
 use bulkhead_model::settings::AUDIT_JOURNAL_BYTES_MAX;
 use bulkhead_service::{env::Tasks, settings::LiveSettings};
@@ -12,6 +15,7 @@ use std::{io, sync::Arc, time::Duration};
 
 pub struct JournalMaintenance {
     pub journals: Arc<Journals>,
+    pub stats: Arc<SharedJobState>,
     pub index: IndexHandle,
     pub chunks: ChunkStore,
     pub settings: LiveSettings,
@@ -31,6 +35,11 @@ impl Job for JournalMaintenance {
         let mut bytes_max = self.settings.number(&AUDIT_JOURNAL_BYTES_MAX, None);
         if !self.settings.is_set(&AUDIT_JOURNAL_BYTES_MAX) {
             bytes_max = bytes_max.min(disk_share_bytes);
+            if self.stats.space.policy().decision.is_some_and(|decision| decision.shortens_journal)
+                && let (_, Some(disk_bytes)) = self.chunks.local_store().index_disk_free_and_total_bytes()
+            {
+                bytes_max = bytes_max.min(disk_bytes / SHORT_SPACE_JOURNAL_DIVISOR);
+            }
         }
 
         let maintain = move || {

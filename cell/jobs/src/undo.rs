@@ -1,48 +1,58 @@
 //! Limits the undo logs, which keep the previous values of recently changed data, to their configured number of days
-//! and to the capacity that tenants leave unused. Runs only on the leader.
+//! and to the size that the [space controller](crate::space) allows. Runs only on the leader.
 
-use super::{IndexError, Job, JobContext, JobProgress, execute, read_blocking};
+use super::{
+    IndexError, Job, JobContext, JobProgress, execute, read_blocking,
+    space::{SpacePolicy, plan},
+};
 use bulkhead_cell_index::{
     command::Command,
     keys,
-    undo::{self, DiskShortage, UndoCommand, UndoSize},
+    undo::{self, UndoCommand, UndoSize},
 };
 use bulkhead_cell_limits::{
     COMMIT_TIMEOUT,
+    space::{RECLAIM_TIME, SHORT_SPACE_INTERVAL},
     undo::{
-        EXPIRY_COMMANDS_MAX, PUTS_PER_EXPIRY_COMMAND, RECLAIM_DELAY_AFTER_GRACE, SHORTAGE_MARGIN_DIVISOR,
-        UNDO_POLL_INTERVAL, UNDO_SCAN_INTERVAL,
+        EXPIRY_COMMANDS_MAX, PUTS_PER_EXPIRY_COMMAND, RECORDS_EXPIRED_PER_COMMAND, UNDO_POLL_INTERVAL,
+        UNDO_SCAN_INTERVAL,
     },
 };
-use bulkhead_model::{
-    blueprint::Capacity,
-    raw_space::{RawSpaceBudget, RawSpaceUsage},
-    settings::UNDO_DAYS,
-};
+use bulkhead_model::{blueprint::Capacity, settings::UNDO_DAYS};
 use futures::future::try_join_all;
-use std::time::Duration;
+use std::{collections::VecDeque, time::Duration};
 use tokio::time::Instant;
 
 pub struct UndoLogMaintenance {
     cx: JobContext,
     capacity: Capacity,
-    raw_space_budget: Option<RawSpaceBudget>,
     undo_logs_size: UndoSize,
     /// When to scan all logs again, unless the cell fills up first.
     next_scan_at: Instant,
-    /// The bytes that the logs may keep, while they are being shortened because the disks are full.
-    bytes_max_during_shortage: Option<u64>,
+    /// The bytes that were deleted from the index in the last [`RECLAIM_TIME`]. Unlike chunks, they are not visible as
+    /// garbage until their space is free.
+    deleted_index_bytes: VecDeque<(Instant, u64)>,
 }
 
 impl UndoLogMaintenance {
-    pub fn new(cx: JobContext, capacity: Capacity, raw_space_budget: Option<RawSpaceBudget>) -> Self {
+    pub fn new(cx: JobContext, capacity: Capacity) -> Self {
         Self {
             next_scan_at: cx.env.clock.now(),
             cx,
             capacity,
-            raw_space_budget,
             undo_logs_size: UndoSize::default(),
-            bytes_max_during_shortage: None,
+            deleted_index_bytes: VecDeque::new(),
+        }
+    }
+
+    /// Returns the size that all logs together may have in a cell with `object_count` objects.
+    fn size_limit(&self, policy: &SpacePolicy, object_count: u64) -> UndoSize {
+        let reclaiming_bytes = self.deleted_index_bytes.iter().map(|(_, bytes)| bytes).sum();
+        let bytes_max = policy.history_bytes_max.unwrap_or(u64::MAX).saturating_add(reclaiming_bytes);
+        let disk_limit = plan::history_limit(self.undo_logs_size, bytes_max);
+        UndoSize {
+            bytes: disk_limit.bytes.min(policy.decision.map_or(u64::MAX, |decision| decision.history_body_bytes_max)),
+            records: disk_limit.records.min(self.capacity.objects.saturating_sub(object_count)),
         }
     }
 
@@ -56,8 +66,8 @@ impl Job for UndoLogMaintenance {
     type Error = IndexError;
 
     async fn step(&mut self) -> Result<Duration, IndexError> {
-        let JobContext { index, settings, chunks, env, grace_period, .. } = &self.cx;
-        let bytes_max_during_shortage = self.bytes_max_during_shortage.take();
+        let JobContext { index, settings, stats, env, .. } = &self.cx;
+        self.deleted_index_bytes.retain(|(deleted_at, _)| *deleted_at + RECLAIM_TIME > env.clock.now());
         let cell_state = keys::meta::cell_state().get(index.local_view().reader())?.unwrap_or_default();
         self.undo_logs_size = cell_state.undo_logs.size;
         metrics::gauge!("bulkhead_cell_undo_log_bytes").set(self.undo_logs_size.bytes as f64);
@@ -79,89 +89,53 @@ impl Job for UndoLogMaintenance {
             self.next_scan_at = env.clock.now();
         }
 
-        let overhead = index.local_view().replication_overhead(self.raw_space_budget)?.unwrap_or(0);
-        let mut limit = UndoSize {
-            bytes: self.capacity.bytes.saturating_sub(cell_state.stored_bytes() + overhead),
-            records: self.capacity.objects.saturating_sub(cell_state.usage.objects),
-        };
-
-        let shortage_bytes = match chunks.bytes_to_free() {
-            Some(shortage_bytes) if self.raw_space_budget.is_some() => {
-                shortage_after_dropping_copies(shortage_bytes, index.local_view().raw_usage()?)
-            }
-            shortage_bytes => shortage_bytes,
-        };
-
-        let shortage = shortage_bytes.map(|shortage_bytes| DiskShortage {
-            bytes_to_free: shortage_bytes.saturating_add(chunks.local_store().extent_bytes() / SHORTAGE_MARGIN_DIVISOR),
-            reclaim_delay: *grace_period + RECLAIM_DELAY_AFTER_GRACE,
-        });
-
-        let is_over_limit = shortage.is_some() || self.undo_logs_size.excess_over(limit) != UndoSize::default();
-        if cell_state.undo_logs == undo::CellUndoState::default()
-            || !is_over_limit && env.clock.now() < self.next_scan_at
-        {
-            return Ok(UNDO_POLL_INTERVAL);
+        let policy = stats.space.policy();
+        let pause = if policy.is_space_short() { SHORT_SPACE_INTERVAL } else { UNDO_POLL_INTERVAL };
+        let limit = self.size_limit(&policy, cell_state.usage.objects);
+        let excess = self.undo_logs_size.excess_over(limit);
+        let is_scan_due = env.clock.now() >= self.next_scan_at;
+        if cell_state.undo_logs == undo::CellUndoState::default() || excess == UndoSize::default() && !is_scan_due {
+            return Ok(pause);
         }
 
+        let bytes_per_record = (self.undo_logs_size.bytes / self.undo_logs_size.records.max(1)).max(1);
+        let excess_commands = excess.records.max(excess.bytes / bytes_per_record) / RECORDS_EXPIRED_PER_COMMAND as u64;
+        let concurrency =
+            (self.capacity.puts_per_second / PUTS_PER_EXPIRY_COMMAND).max(excess_commands + 1).min(EXPIRY_COMMANDS_MAX);
+
         let view = index.linearizable_view(env.clock.now() + COMMIT_TIMEOUT).await?;
-        let concurrency = (self.capacity.puts_per_second / PUTS_PER_EXPIRY_COMMAND).clamp(1, EXPIRY_COMMANDS_MAX);
-        let now = view.last_command_time()?;
-        let expiry_time = env.clock.expiry_time_at(now);
+        let expiry_time = env.clock.expiry_time_at(view.last_command_time()?);
         let plan_task = read_blocking(&env.tasks, move || {
-            let reader = view.reader();
-            let bytes_max_during_shortage = match shortage {
-                Some(shortage) => undo::bytes_max_during_shortage(reader, now, shortage, bytes_max_during_shortage)?,
-                None => None,
+            let commands = undo::due_commands(view.reader(), expiry_time, Some(limit), concurrency)?;
+            let index_bytes = match commands.first() {
+                Some(&UndoCommand::ExpireRecords { account, up_to, is_before_retention_ends: true }) => {
+                    Some(undo::index_bytes_of_oldest_records(view.reader(), account, up_to, concurrency)?)
+                }
+                Some(_) | None => None,
             };
-            limit.bytes = limit.bytes.min(bytes_max_during_shortage.unwrap_or(u64::MAX));
-            Ok((undo::due_commands(reader, expiry_time, Some(limit), concurrency)?, bytes_max_during_shortage))
+            Ok((commands, index_bytes))
         });
 
-        let (commands, bytes_max_during_shortage) = plan_task.await?;
-        self.bytes_max_during_shortage = bytes_max_during_shortage;
-        if commands.is_empty() {
+        let (commands, shortened_index_bytes) = plan_task.await?;
+        let is_done = commands.len() == usize::from(shortened_index_bytes.is_some());
+        if is_done {
             self.next_scan_at = env.clock.now() + UNDO_SCAN_INTERVAL;
-            return Ok(UNDO_POLL_INTERVAL);
         }
 
         for command in commands {
-            if let UndoCommand::ExpireRecords { is_before_retention_ends: true, .. } = command {
-                metrics::counter!("bulkhead_cell_undo_log_shortenings_total").increment(1);
-            }
             try_join_all((0..concurrency).map(|_| self.execute_command(command.clone()))).await?;
         }
+        if let Some(bytes) = shortened_index_bytes {
+            metrics::counter!("bulkhead_cell_undo_log_shortenings_total").increment(1);
+            self.deleted_index_bytes.push_back((env.clock.now(), bytes));
+        }
 
-        Ok(Duration::ZERO)
+        // A small excess is left to accumulate, so that each command deletes many records.
+        let has_more = !is_done || shortened_index_bytes.is_some() && excess_commands > 0;
+        Ok(if has_more { Duration::ZERO } else { pause })
     }
 
     fn progress(&self) -> JobProgress {
         [("bytes", self.undo_logs_size.bytes), ("records", self.undo_logs_size.records)].into()
-    }
-}
-
-/// Returns the shortage of disk space that remains once erasure-coded blobs have dropped their full copies. Dropping
-/// them frees space as quickly as shortening an undo log would. `shortage_bytes` and `usage` both count one copy of
-/// each blob.
-fn shortage_after_dropping_copies(shortage_bytes: u64, usage: RawSpaceUsage) -> Option<u64> {
-    shortage_bytes.checked_sub(usage.copies_and_shards).filter(|remaining_bytes| *remaining_bytes > 0)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn copies_that_will_be_dropped_do_not_shorten_undo_logs() {
-        let usage = RawSpaceUsage {
-            copies_and_shards: 100,
-            awaiting_coding: 500,
-            shards_only: 900,
-            ..RawSpaceUsage::default()
-        };
-        assert_eq!(
-            [60, 100, 130].map(|shortage_bytes| shortage_after_dropping_copies(shortage_bytes, usage)),
-            [None, None, Some(30)]
-        );
     }
 }

@@ -32,8 +32,8 @@ impl Job for UploadEpochRotation {
     }
 }
 
-/// Rotates the upload epoch more often while a standalone node's disk is full, so that deleted objects and failed
-/// uploads are freed sooner. No new upload starts meanwhile, so the number of open epochs does not grow.
+/// Rotates the upload epoch more often while a standalone node's disk is full, so that failed uploads are freed
+/// sooner. No upload lasts long meanwhile, so the number of open epochs does not grow.
 pub struct FullDiskEpochRotation(pub JobContext);
 
 impl Job for FullDiskEpochRotation {

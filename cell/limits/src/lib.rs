@@ -24,6 +24,7 @@ pub mod queue_requests;
 pub mod queues;
 mod s3;
 pub mod sns;
+pub mod space;
 pub mod sqs;
 pub mod standalone;
 pub mod undo;

@@ -22,9 +22,9 @@ pub const EXTENT_DISK_DIVISOR: u64 = 64;
 pub const EXTENT_FREE_SPACE_DIVISOR: u64 = 4;
 pub const EXTENT_BYTES_MIN: u64 = 32 << 20;
 const _: () = assert!(EXTENT_BYTES_MIN > CHUNK_BYTES_MAX as u64, "the chunks of any other cell must fit");
-/// Small bodies are stored in the index while all of them take less than this share of the free space beyond the
-/// reserve.
-pub const INLINE_SPACE_DIVISOR: u64 = 4;
+/// Small bodies are stored in the index while all of them take less than this many times the free space beyond the
+/// reserve. To reclaim space, the index rewrites a tenth of them at once.
+pub const INLINE_BYTES_PER_FREE_BYTE: u64 = 8;
 /// The share of the disk that each journal of requests may take by default.
 pub const JOURNAL_DISK_DIVISOR: u64 = 32;
 /// The interval between upload epochs, and the pause between censuses, while the disk is full.

@@ -17,13 +17,12 @@ impl NodeContext {
     /// and otherwise with [`Rejection::CellFull`].
     pub fn check_raw_space(&self, write_kind: WriteKind, len: u64) -> Result<(), OpError> {
         let Some(budget) = self.raw_space_budget.filter(|_| len > 0) else { return Ok(()) };
-        let view = self.index.local_view();
-        let usage = view.raw_usage()?;
+        let usage = self.index.raw_usage()?;
         if budget.has_room_for(usage, write_kind, len) {
             return Ok(());
         }
 
-        let used = view.cell_usage()?.occupied_bytes() + budget.replication_overhead(usage);
+        let used = self.index.local_view().cell_usage()?.occupied_bytes() + budget.replication_overhead(usage);
         let max = self.capacity.bytes;
         // Report a full cell only if the write would not fit even after erasure coding has caught up. Otherwise return
         // a retryable error, even above the cell's capacity, because a full cell still accepts overwrites.

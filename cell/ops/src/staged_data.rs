@@ -13,6 +13,7 @@ use super::{
     dedup,
     digests::BodyHasher,
     range::{ChunkSlices, chunk_id},
+    space_wait,
     upload_body::{ChunkingPolicy, VerifiedBody},
 };
 use bulkhead_cell_index::{
@@ -83,17 +84,16 @@ impl ObjectWriter<'_> {
         let Self { node, caller, target, data_key: key, .. } = self;
         let should_deduplicate = self.should_deduplicate(body.len)?;
         let Some(key) = key.filter(|_| should_deduplicate) else { return self.store_as_single_blob(body).await };
-        blob_io::check_disk_space(node)?;
+        space_wait::fail_unless_reclaiming(node, space_wait::check_disk_space(node))?;
         let blob_store = AccountBlobStore::new(node, caller, target.bucket.owner, key.secret());
         let runs_of_replaced_data = self.runs_of_replaced_data()?;
-        caller
-            .await_input_before_commit(dedup::store(
-                &blob_store,
-                body,
-                runs_of_replaced_data,
-                self.manifest_bytes_max(),
-            ))
-            .await
+        let store = async {
+            let data = dedup::store(&blob_store, body, runs_of_replaced_data, self.manifest_bytes_max()).await?;
+            // A body that consists of known pieces stores no chunk, and so has not waited yet.
+            space_wait::wait_for_index_space(node, caller, 0).await?;
+            Ok(data)
+        };
+        caller.await_input_before_commit(store).await
     }
 
     /// Copies the bytes in `range` of an object, by reference if possible.
@@ -106,7 +106,7 @@ impl ObjectWriter<'_> {
     ) -> Result<StagedData, OpError> {
         let Self { node, caller, .. } = self;
         let len = range.end - range.start;
-        blob_io::check_disk_space(node)?;
+        caller.await_input_before_commit(space_wait::wait_for_index_space(node, caller, 0)).await?;
 
         let shared_layout = self.share_by_reference(&copy_source, range.clone())?;
         let CopySource { object, data_key: key, .. } = copy_source;
@@ -147,6 +147,8 @@ impl ObjectWriter<'_> {
         build_command: impl Fn(&StagedData, BucketId) -> Command,
     ) -> Result<CommandResponse, OpError> {
         let Self { node, caller, target, .. } = self;
+        let shared_blobs = staged_data.shared_data.as_ref().map(|_| staged_data.layout.chunked_blobs());
+        let _read_pin = shared_blobs.map(|blobs| node.index.running_reads().pin(blobs));
         let build_first_command = |bucket| build_command(&staged_data, bucket);
         match target.execute(node, caller, caller.request_id, node.commit_deadline(), build_first_command).await {
             Err(OpError::Rejected(Rejection::BlobNotShareable)) => {}
@@ -163,7 +165,7 @@ impl ObjectWriter<'_> {
     }
 
     /// Copies shared data into a new blob. The shared blobs may have lost their last reference, in which case they stay
-    /// readable only for the grace period. After that the request fails, and the client retries.
+    /// readable for the grace period at most. After that the request fails, and the client retries.
     async fn copy_into_new_blob(self, staged_data: StagedData) -> Result<StagedData, OpError> {
         let Self { node, caller, .. } = self;
         let StagedData { body, layout, shared_data, leases: _leases } = staged_data;

@@ -96,6 +96,8 @@ impl TransferService {
         range: Range<u64>,
     ) -> Result<Option<Vec<u8>>, TransferError> {
         let chunks = &self.node.chunks;
+        let blobs = object.layout.chunked_blobs();
+        self.node.index.running_reads().pin_for_transfer(blobs, self.node.env.clock.now());
         let mut plaintext = Vec::new();
         for Run { source, offset, len } in object.runs(range) {
             let Some(source) = source else {

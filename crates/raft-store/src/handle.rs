@@ -311,6 +311,26 @@ impl Replica {
         self.inner.store.database().flush_and_compact().map_err(io::Error::other)
     }
 
+    /// Frees some of the disk space of deleted large values, if such values take more than `bytes_min`. It rewrites
+    /// their keys and up to a tenth of the values, so call it only when space is short.
+    ///
+    /// # Errors
+    /// Fails if a file cannot be written, or if the replica has stopped.
+    pub async fn reclaim_large_values(
+        &self,
+        bytes_min: u64,
+        tasks: &bulkhead_service::env::Tasks,
+    ) -> Result<(), crate::StoreError> {
+        let store_error = |error: &dyn std::error::Error| crate::StoreError::Store(error.to_string());
+        let store = Arc::clone(&self.inner.store);
+        let reclaim = tasks.run_blocking_work(move || store.database().reclaim_large_values(bytes_min));
+        if reclaim.await.map_err(|error| store_error(&error))?? {
+            // The current checkpoint has hard links to the obsolete files.
+            self.inner.raft.trigger().snapshot().await.map_err(|error| store_error(&error))?;
+        }
+        Ok(())
+    }
+
     /// Returns the status of the group as this node sees it.
     pub fn status(&self) -> RaftStatus {
         let is_ready = self.inner.status.borrow().is_ready && self.has_floor_format();

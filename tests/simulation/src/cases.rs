@@ -5,7 +5,7 @@
 
 use crate::{
     cell_layout,
-    coding::scenarios::CodingScenario,
+    coding::{overwrites::SmallSpace, scenarios::CodingScenario},
     faults,
     fleet::runner::{self, replay, run_scenarios},
     run_seed_range, run_seeds, spawn_seed, wait_for_seed,
@@ -38,6 +38,9 @@ const CELL_CASES: &[Case] = &[
     ("coding_accepts_no_wrong_shard", || run_seed_range(CodingScenario::WrongShard.first_seed(), 1)),
     ("coding_that_is_behind_never_overfills_a_cell", || {
         run_seed_range(CodingScenario::CodingFallsBehind.first_seed(), 1)
+    }),
+    ("overwrites_are_never_refused_while_the_live_data_fits", || {
+        run_seed_range(CodingScenario::Overwrites(SmallSpace::StandaloneDisk).first_seed(), 4)
     }),
     ("coding_follows_a_lifecycle_transition", || run_seed_range(CodingScenario::LifecycleTransition.first_seed(), 1)),
     ("coding_survives_replacements_in_cells_of_three_and_nine", || {

@@ -2,7 +2,7 @@
 //! based on its seed.
 
 use crate::{
-    coding::scenarios::CodingScenario,
+    coding::{overwrites::SmallSpace, scenarios::CodingScenario},
     disk_slots,
     faults::{FIRST_SEED_WITH_MOVES, LEASE_SEEDS, PROFILE_CYCLE, STANDALONE_SEEDS},
 };
@@ -31,6 +31,8 @@ pub struct CellLayout {
     pub erasure: Option<ErasureConfig>,
     /// The cell has the capacity for only a few objects.
     pub has_tiny_capacity: bool,
+    /// Garbage is kept for hours, unless space is short.
+    pub has_long_grace_period: bool,
     /// The cell has one node, and keeps one copy.
     pub is_standalone: bool,
     /// The nodes have the setting `cell.read-leases` turned on.
@@ -47,6 +49,7 @@ impl CellLayout {
         inline_bytes_cap: None,
         erasure: None,
         has_tiny_capacity: false,
+        has_long_grace_period: false,
         is_standalone: false,
         uses_read_leases: false,
     };
@@ -85,6 +88,15 @@ impl CellLayout {
 
         if let Some(scenario) = CodingScenario::for_seed(seed) {
             let coded = Self::erasure_coded(ErasureScheme::FivePlusFour);
+            if let CodingScenario::Overwrites(small_space) = scenario {
+                let layout = match small_space {
+                    SmallSpace::StandaloneDisk => Self { is_standalone: true, ..Self::MINIMAL },
+                    SmallSpace::ReplicatedDisks => Self::MINIMAL,
+                    SmallSpace::CodedDisks => coded,
+                    SmallSpace::CodedCapacity => Self { has_tiny_capacity: true, ..coded },
+                };
+                return Self { has_long_grace_period: true, ..layout };
+            }
             if scenario == CodingScenario::ReplacementsInNineNodeCell {
                 return Self { nodes_per_az: 3, voter_count: Some(5), ..coded };
             }

@@ -599,7 +599,7 @@ impl BootConfig {
             tenant_load,
             settings,
             env,
-            grace_period: GRACE_PERIOD,
+            grace_period: if self.layout.has_long_grace_period { Duration::from_hours(4) } else { GRACE_PERIOD },
         };
         bulkhead_cell_jobs::coding::start(&cx, node, raw_space_budget, blueprint.capacity.bytes_per_second, &runner);
 

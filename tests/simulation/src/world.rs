@@ -151,6 +151,9 @@ impl CellSimulation {
         let client_seed = rng.u64();
         let data_loss_az = rng.below(AZ_COUNT as u64);
         let (profile, bucket_kind, sharing_mode) = match CodingScenario::for_seed(seed) {
+            Some(_) if CellLayout::for_seed(seed).is_standalone => {
+                (FaultProfile::Standalone, BucketKind::Unversioned, DataSharingMode::Off)
+            }
             Some(_) => (FaultProfile::NoFaults, BucketKind::Unversioned, DataSharingMode::Off),
             None if LEASE_SEEDS.contains(&seed) => {
                 (FaultProfile::for_seed(seed), BucketKind::Unversioned, DataSharingMode::Off)

@@ -12,7 +12,10 @@ mod monitor;
 mod open;
 mod shard_reserve;
 mod shards;
+mod space;
 mod totals;
+
+pub use space::DiskSpace;
 
 pub use open::{ChunkDirectories, DiskFactory};
 

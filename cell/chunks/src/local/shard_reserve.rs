@@ -35,19 +35,20 @@ impl DiskSet {
         self.bytes_to_free_by_disk().into_iter().map(|(_, shortfall)| shortfall).min().unwrap_or(0)
     }
 
+    /// Returns the free bytes that a disk needs to accept full copies, or `None` in a cell without erasure coding.
+    pub(super) fn free_bytes_for_full_copies(&self) -> Option<u64> {
+        let reserve_bytes = Some(self.shard_reserve_bytes.load(Relaxed)).filter(|bytes| *bytes > 0)?;
+        let disk_count = self.disks.load().iter().filter(|disk| disk.writes_enabled()).count().max(1) as u64;
+        // Add a margin of two extents. The last accepted copy may allocate a whole new extent, and shards cannot use
+        // leftover space that is smaller than an extent.
+        Some(self.config.reserve_bytes() + reserve_bytes / disk_count + 2 * self.config.extent_bytes)
+    }
+
     /// Returns the disks that accept writes, each with the bytes that must be freed before it accepts full copies. The
     /// list is empty in a cell without erasure coding.
     fn bytes_to_free_by_disk(&self) -> Vec<(Arc<DiskStore>, u64)> {
-        let reserve_bytes = self.shard_reserve_bytes.load(Relaxed);
-        if reserve_bytes == 0 {
-            return Vec::new();
-        }
-
+        let Some(required_bytes) = self.free_bytes_for_full_copies() else { return Vec::new() };
         let disks = self.disks.load();
-        let reserve_per_disk = reserve_bytes / disks.iter().filter(|disk| disk.writes_enabled()).count().max(1) as u64;
-        // Add a margin of two extents. The last accepted copy may allocate a whole new extent, and shards cannot use
-        // leftover space that is smaller than an extent.
-        let required_bytes = self.config.reserve_bytes() + reserve_per_disk + 2 * self.config.extent_bytes;
         let shortfall =
             |disk: &DiskStore| disk.free_bytes().map_or(0, |free_bytes| required_bytes.saturating_sub(free_bytes));
         disks.iter().filter(|disk| disk.accepts_writes()).map(|disk| (Arc::clone(disk), shortfall(disk))).collect()

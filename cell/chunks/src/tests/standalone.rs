@@ -157,7 +157,11 @@ async fn full_disk_rejects_all_writes_until_compaction_frees_space() {
     assert!(!rejects_writes(&store));
 
     let stored_count = fill(&store).await;
-    assert!(stored_count > 0 && rejects_writes(&store) && store.bytes_to_free().is_some());
+    assert!(
+        stored_count > 0
+            && rejects_writes(&store)
+            && store.local_store().space_for_chunks().is_some_and(|space| space.free_bytes < 0)
+    );
 
     let local_store = store.local_store();
     free_chunks(local_store, 1..stored_count);
@@ -174,10 +178,10 @@ async fn enlarged_disk_is_used_without_a_restart() {
     let disk = FaultyDisk::new(0, SMALL_DISK_BYTES);
     let store = open_standalone_store(&disk).await;
     fill(&store).await;
-    assert!(rejects_writes(&store) && store.inline_bytes_max() < Some(MIB));
+    assert!(rejects_writes(&store) && store.inline_bytes_max() < Some(32 * MIB));
 
     disk.set_capacity(GIB);
-    assert!(!rejects_writes(&store) && store.inline_bytes_max() > Some(100 * MIB));
+    assert!(!rejects_writes(&store) && store.inline_bytes_max() > Some(3_200 * MIB));
     assert_eq!(store.local_store().stats().total_bytes, Some(GIB));
     put(&store, 99).await.expect("there is space again");
 }

@@ -8,7 +8,10 @@ use crate::{
     move_state,
     record::{Layout, Object},
 };
-use bulkhead_cell_limits::undo::{EXPIRY_ACCOUNTS_MAX, RECORDS_EXPIRED_PER_COMMAND, UNDO_DELETION_DELAY};
+use bulkhead_cell_limits::{
+    space::UNDO_RECORD_BYTES,
+    undo::{EXPIRY_ACCOUNTS_MAX, RECORDS_EXPIRED_PER_COMMAND, UNDO_DELETION_DELAY},
+};
 use bulkhead_model::{AccountId, Timestamp};
 use bulkhead_raft_store::{Cursor, StateReader, StoreError};
 use bulkhead_transfer::AccountPresence;
@@ -97,44 +100,36 @@ pub fn due_commands(
     Ok(commands)
 }
 
-/// Describes how much space is needed on disks whose free space is below the reserved minimum.
-#[derive(Debug, Clone, Copy)]
-pub struct DiskShortage {
-    /// The bytes of objects that must be deleted to end the shortage.
-    pub bytes_to_free: u64,
-    /// The time that the disks need to reclaim the space of deleted objects.
-    pub reclaim_delay: Duration,
-}
-
-/// Returns the number of bytes that all undo logs together may keep during a shortage of disk space, or `None` if no
-/// log should be shortened now. `current_limit` is the result of the previous call.
-///
-/// The limit is set once and stays in force until the logs have shrunk to it. No new limit is set until the disks have
-/// had time to reclaim the freed space. If deleting all logs would not end the shortage, none is shortened.
-pub fn bytes_max_during_shortage(
+/// Returns about how much space of the index is freed by `submission_count` commands that delete an account's records
+/// up to `up_to`.
+pub fn index_bytes_of_oldest_records(
     view: &dyn StateReader,
-    now: Timestamp,
-    shortage: DiskShortage,
-    current_limit: Option<u64>,
-) -> Result<Option<u64>, StoreError> {
-    let bytes = keys::meta::cell_state().get(view)?.unwrap_or_default().undo_logs.size.bytes;
-    if current_limit.is_some_and(|limit| bytes > limit) {
-        return Ok(current_limit);
-    }
+    account: AccountId,
+    up_to: Timestamp,
+    submission_count: u64,
+) -> Result<u64, StoreError> {
+    let log = keys::undo::log(account).get(view)?.unwrap_or_default();
+    let mut cursor = cursor_at_oldest(view, account, &log)?;
+    let time_prefix = keys::undo::time_prefix(account);
+    let mut bytes = 0;
 
-    let mut log_cursor = view.cursor(keys::mixed_records::MIXED_RECORDS_FAMILY);
-    log_cursor.seek(&keys::undo::LOG_PREFIX)?;
-    while let Some((_, value)) = entry_with_prefix(&*log_cursor, &keys::undo::LOG_PREFIX) {
-        if format::decode::<UndoLog>(value)?
-            .shortened_at
-            .is_some_and(|shortened_at| now < shortened_at.plus(shortage.reclaim_delay))
-        {
-            return Ok(None);
+    for _ in 0..submission_count * RECORDS_EXPIRED_PER_COMMAND as u64 {
+        let Some((rest, _)) = entry_with_prefix(&*cursor, &time_prefix) else { break };
+        let (time, kind, row) = keys::undo::record_for_time_key(account, rest)?;
+        if time > up_to {
+            break;
         }
-        log_cursor.advance()?;
+
+        if let Some(PreviousValue(Some(object))) = row.get(view)?.filter(|_| kind == OBJECT_KIND)
+            && let Object { layout: Layout::Inline(_), len, .. } = format::decode(&object)?
+        {
+            bytes += len;
+        }
+        bytes += UNDO_RECORD_BYTES;
+        cursor.advance()?;
     }
 
-    Ok(bytes.checked_sub(shortage.bytes_to_free))
+    Ok(bytes)
 }
 
 /// Returns the time up to which records must be deleted to free `to_free`, or as much of it as `submission_count`

@@ -120,7 +120,7 @@ impl ErasureCodingJob {
     fn next_retry_batch(&self) -> Result<Vec<Segment>, IndexError> {
         let due = self.failures.due_for_retry(self.cx.env.clock.now());
         let entries: Vec<_> = due.into_iter().map(|segment| (Timestamp(0), segment)).collect();
-        let mut usage = self.cx.index.local_view().raw_usage()?;
+        let mut usage = self.cx.index.raw_usage()?;
         // The space budget always admits one blob, of any length, while no blob has both copies and shards. If several
         // nodes relied on that at once, they could exceed the budget, so all nodes except the leader assume that at
         // least one byte is in that phase.
@@ -129,7 +129,7 @@ impl ErasureCodingJob {
     }
 
     async fn next_batch(&mut self, topology: &Topology) -> Result<Vec<Segment>, IndexError> {
-        let usage = self.failures.with_leftover_shards(self.cx.index.local_view().raw_usage()?, self.scheme);
+        let usage = self.failures.with_leftover_shards(self.cx.index.raw_usage()?, self.scheme);
         let mut nodes: Vec<_> = topology.members().map(|member| member.node).collect();
         nodes.sort_unstable();
 
@@ -253,7 +253,7 @@ impl ErasureCodingJob {
         let JobContext { index, chunks, tenant_load, .. } = &self.cx;
         let node_count = chunks.topology().map_or(1, |topology| topology.members().len().max(1));
         let can_all_nodes_code =
-            plan::has_space_for_all_nodes_to_code(&self.space_budget, index.local_view().raw_usage()?, node_count);
+            plan::has_space_for_all_nodes_to_code(&self.space_budget, index.raw_usage()?, node_count);
         let throughput_share = self.cell_bytes_per_second / if can_all_nodes_code { node_count as u64 } else { 1 };
         let force_min_rate = pace == "gentle" || tenant_load.is_node_saturated();
         Ok(plan::rate_limit(force_min_rate, tenant_load.is_node_busy(), writable_disk_count(chunks), throughput_share))

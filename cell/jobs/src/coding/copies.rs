@@ -1,8 +1,8 @@
 //! Frees the full copies of erasure-coded blobs. The leader decides when, and each node frees its own copies.
 //!
-//! Invariant: the leader marks the copies of a blob as freeable only after the grace period, and only if every node
-//! then reports that it has its shards. A node that misses the decision frees its copies in its next
-//! [census](crate::census), which compares the node's chunks with the index.
+//! Invariant: the leader marks the copies of a blob as freeable only if every node reports that it has its shards.
+//! It waits for the grace period first, unless space is short; a read that finds no copy uses the shards. A node that
+//! misses the decision frees its copies in its next [census](crate::census), which compares its chunks with the index.
 
 use super::{QueueScan, commit, next_page_start, read_page, topology_if_ready};
 use crate::{IndexError, Job, JobContext, JobProgress, chunk_survey::ChunkSurvey, garbage::chunks_of};
@@ -115,7 +115,7 @@ impl FullCopyReclaimer {
         Ok(true)
     }
 
-    /// The next coded blobs whose grace period has passed.
+    /// The next coded blobs whose copies are due to be freed.
     async fn next_batch(&mut self) -> Result<Vec<Segment>, IndexError> {
         if self.coded_queue_scan.next_position.is_none() {
             self.blobs_missing_shards = 0;
@@ -125,8 +125,9 @@ impl FullCopyReclaimer {
         let blob_liveness = BlobLiveness::new(self.cx.index.local_view(), self.cx.grace_period)?;
         let mut blobs = Vec::new();
         let mut total_chunks = 0;
+        let is_space_short = self.cx.stats.space.policy().is_space_short();
         for &(coded_at, segment) in &entries {
-            if !blob_liveness.is_past_grace_period(coded_at, Duration::ZERO) {
+            if !is_space_short && !blob_liveness.is_past_grace_period(coded_at, Duration::ZERO) {
                 return Ok(blobs);
             }
 

@@ -1,5 +1,6 @@
-//! Frees garbage whose grace period has passed. Each node frees its own chunks; the leader deletes the garbage rows and
-//! closes abandoned upload epochs (the periods in which a node writes new blobs).
+//! Frees garbage whose grace period has passed and, while [space](crate::space) is short, all garbage that no read
+//! uses. Each node frees its own chunks; the leader deletes the garbage rows and closes abandoned upload epochs (the
+//! periods in which a node writes new blobs).
 //!
 //! This is the fast path, which reads the garbage rows of the index: one for each released blob. [`super::census`]
 //! finds the remaining cases: data that was never referenced, and data that was deleted while the node was down. Data
@@ -9,10 +10,11 @@
 #[cfg(test)]
 mod tests;
 
-use super::{IndexError, Job, JobContext, JobProgress, execute, read_blocking};
+use super::{IndexError, Job, JobContext, JobProgress, execute, read_blocking, space::GarbageProgress};
 use bulkhead_cell_chunks::ChunkId;
 use bulkhead_cell_index::{
     blob_liveness::{BlobLiveness, GarbagePosition, chunk_count},
+    coding,
     command::Command,
     record::{BlobId, OpenUploadEpoch, Segment, UploadEpoch},
 };
@@ -21,55 +23,66 @@ use bulkhead_cell_limits::{
     GARBAGE_TIMEOUT, UPLOAD_EPOCH_LIFETIME,
 };
 use bulkhead_model::{NodeId, Timestamp};
-use bulkhead_raft_store::{StateReader, StoreError};
+use bulkhead_raft_store::{StateReader, StoreError, View};
 use futures::future::try_join_all;
-use std::{collections::BTreeSet, time::Duration};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
+use tokio::{sync::Notify, time::Instant};
 
-/// A page of garbage rows that are past their grace period.
+/// A page of garbage rows that are old enough to be acted on.
 #[derive(Debug, PartialEq, Eq)]
 pub struct GarbagePage {
-    /// Rows whose blob's upload epoch is closed, in the order in which the blobs were released.
-    pub freeable_rows: Vec<(Timestamp, Segment)>,
-    /// The first row whose blob's upload epoch is still open, so that the blob cannot be freed yet.
-    pub first_in_open_epoch: Option<GarbagePosition>,
-    /// Where the next page starts; `None` if there are no more rows, or the remaining rows are within their grace
-    /// period.
+    /// The rows, in the order in which their blobs were released.
+    pub due_rows: Vec<(Timestamp, Segment)>,
+    /// The rows that must wait although later ones are due.
+    pub delayed_rows: Vec<(Timestamp, Segment)>,
+    /// Where the next page starts; `None` if there are no more rows that are old enough.
     pub next: Option<GarbagePosition>,
-    /// Position after the last row that was past its grace period.
+    /// Position after the last row of the page.
     pub end: GarbagePosition,
 }
 
-/// Reads a page of garbage rows, starting at `from`, and determines which can be freed. Considers only rows that were
-/// released longer ago than the grace period plus `extra_delay`. Has no side effects.
+/// What is to be done with garbage rows.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum GarbageAction {
+    /// A row is delayed while a read uses its blob.
+    FreeChunks,
+    /// A row is delayed while the upload epoch of its blob is open.
+    DeleteRows,
+}
+
+/// Reads a page of garbage rows, starting at `from`, and determines which are due for `action`. Has no side effects.
 pub fn read_garbage_page<R: StateReader>(
     blob_liveness: &BlobLiveness<R>,
     from: GarbagePosition,
-    extra_delay: Duration,
+    action: GarbageAction,
 ) -> Result<GarbagePage, StoreError> {
     let rows = blob_liveness.released_blobs(from, GARBAGE_PAGE_ROWS)?;
     let is_full = rows.len() == GARBAGE_PAGE_ROWS;
-    let mut page = GarbagePage { freeable_rows: Vec::new(), first_in_open_epoch: None, next: None, end: from };
+    let mut page = GarbagePage { due_rows: Vec::new(), delayed_rows: Vec::new(), next: None, end: from };
     for (released_at, segment) in rows {
-        if !blob_liveness.is_past_grace_period(released_at, extra_delay) {
+        let (is_old_enough, is_due) = match action {
+            GarbageAction::FreeChunks => {
+                (blob_liveness.is_release_settled(released_at), blob_liveness.can_free(segment.blob, released_at))
+            }
+            GarbageAction::DeleteRows => (
+                blob_liveness.is_past_grace_period(released_at, GARBAGE_ROW_RETENTION),
+                blob_liveness.is_epoch_closed(segment.blob.epoch),
+            ),
+        };
+        if !is_old_enough {
             return Ok(page);
         }
 
-        let position_of = |blob| GarbagePosition { released_at, blob: Some(blob) };
-        if blob_liveness.is_epoch_closed(segment.blob.epoch) {
-            page.freeable_rows.push((released_at, segment));
-        } else {
-            page.first_in_open_epoch = page.first_in_open_epoch.or(Some(position_of(segment.blob)));
-        }
-
-        page.end = position_of(next_blob_id(segment.blob));
+        if is_due { &mut page.due_rows } else { &mut page.delayed_rows }.push((released_at, segment));
+        page.end = position_after(released_at, segment.blob);
     }
 
     page.next = is_full.then_some(page.end);
     Ok(page)
 }
 
-fn next_blob_id(blob: BlobId) -> BlobId {
-    u128::from(blob).saturating_add(1).into()
+pub(crate) fn position_after(released_at: Timestamp, blob: BlobId) -> GarbagePosition {
+    GarbagePosition { released_at, blob: Some(u128::from(blob).saturating_add(1).into()) }
 }
 
 /// The chunks of a segment.
@@ -104,6 +117,10 @@ pub struct GarbageCollector {
     /// next pass of deleting rows starts. Earlier rows have been processed.
     free_cursor: GarbagePosition,
     delete_cursor: GarbagePosition,
+    /// The rows before `free_cursor` whose blobs were being read, each with its raw size. Reports limit their number.
+    rows_in_use: Vec<(Timestamp, Segment, u64)>,
+    /// When the leader next deletes rows.
+    next_deletion_at: Instant,
     freed_chunks: u64,
 }
 
@@ -117,12 +134,17 @@ impl Job for GarbageCollector {
         if self.free_cursor.max(self.delete_cursor).released_at > now {
             self.free_cursor = GarbagePosition::default();
             self.delete_cursor = GarbagePosition::default();
+            self.rows_in_use.clear();
         }
 
         self.free_chunks().await?;
         if self.cx.index.replica().is_leader() {
-            self.close_abandoned_epochs().await?;
-            self.delete_rows().await?;
+            // While space is short, this job is woken much more often than rows are worth deleting.
+            if self.cx.env.clock.now() >= self.next_deletion_at {
+                self.close_abandoned_epochs().await?;
+                self.delete_rows().await?;
+                self.next_deletion_at = self.cx.env.clock.now() + GARBAGE_INTERVAL / 2;
+            }
         } else {
             // Another node is the leader and deletes the rows. If this node becomes the leader, it starts over and
             // finds only the remaining rows.
@@ -135,40 +157,69 @@ impl Job for GarbageCollector {
     fn progress(&self) -> JobProgress {
         [("freed chunks", self.freed_chunks)].into()
     }
+
+    fn wake_signal(&self) -> Option<Arc<Notify>> {
+        Some(Arc::clone(&self.cx.stats.space.garbage_became_unread))
+    }
 }
 
 impl GarbageCollector {
     pub fn new(cx: JobContext) -> Self {
-        Self { cx, free_cursor: GarbagePosition::default(), delete_cursor: GarbagePosition::default(), freed_chunks: 0 }
+        Self {
+            next_deletion_at: cx.env.clock.now(),
+            cx,
+            free_cursor: GarbagePosition::default(),
+            delete_cursor: GarbagePosition::default(),
+            rows_in_use: Vec::new(),
+            freed_chunks: 0,
+        }
     }
 
     /// Frees the local chunks that are garbage according to this node's copy of the index, which may lag behind the
     /// leader.
     async fn free_chunks(&mut self) -> Result<(), IndexError> {
-        let mut position = self.free_cursor;
-        let mut first_in_open_epoch = None;
         loop {
-            let page = self.read_page(position, Duration::ZERO).await?;
-            for (_, segment) in &page.freeable_rows {
-                let mut chunks: Vec<_> = chunks_of(segment).collect();
-                // Also free any shards. A blob that was deleted while it was being erasure-coded has shards that the
-                // index does not record.
-                if let Some(&scheme) = self.cx.stats.coding_scheme.get() {
-                    chunks.extend(chunks_of(segment).flat_map(|chunk| chunk.shard_ids(scheme)));
-                }
-
-                let freed = self.cx.chunks.local_store().free_chunks(&chunks);
-                self.freed_chunks += freed.chunk_count;
-                self.cx.stats.record_freed(freed);
+            // Read the time before the page. Later rows cannot have an earlier time.
+            let now = self.cx.index.local_view().last_command_time()?;
+            let page = self.read_page(self.free_cursor, GarbageAction::FreeChunks).await?;
+            let blob_liveness = self.blob_liveness()?;
+            let mut rows_in_use = Vec::new();
+            for (released_at, segment) in page.delayed_rows {
+                let raw_bytes = coding::raw_bytes(segment.len, blob_liveness.coded_blob(segment.blob)?);
+                rows_in_use.push((released_at, segment, raw_bytes));
             }
 
-            first_in_open_epoch = first_in_open_epoch.or(page.first_in_open_epoch);
-            self.free_cursor = first_in_open_epoch.unwrap_or(page.end);
-            match page.next {
-                Some(next) => position = next,
-                None => return Ok(()),
+            page.due_rows.iter().for_each(|(_, segment)| self.free_segment(segment));
+            self.rows_in_use.append(&mut rows_in_use);
+            self.free_cursor = page.end;
+            if page.next.is_some() {
+                continue;
             }
+
+            let is_freeable = |row: &mut (Timestamp, Segment, u64)| blob_liveness.can_free(row.1.blob, row.0);
+            let freeable_rows: Vec<_> = self.rows_in_use.extract_if(.., is_freeable).collect();
+            freeable_rows.iter().for_each(|(_, segment, _)| self.free_segment(segment));
+
+            let first_unfreed_row = blob_liveness.released_blobs(self.free_cursor, 1)?.pop();
+            *self.cx.stats.space.garbage_progress.lock() = GarbageProgress {
+                freed_before: first_unfreed_row.map_or(now, |(released_at, _)| released_at.min(now)),
+                in_use_raw_bytes: self.rows_in_use.iter().map(|(_, _, raw_bytes)| raw_bytes).sum(),
+            };
+            return Ok(());
         }
+    }
+
+    fn free_segment(&mut self, segment: &Segment) {
+        let mut chunks: Vec<_> = chunks_of(segment).collect();
+        // Also free any shards. A blob that was deleted while it was being erasure-coded has shards that the index does
+        // not record.
+        if let Some(&scheme) = self.cx.stats.coding_scheme.get() {
+            chunks.extend(chunks_of(segment).flat_map(|chunk| chunk.shard_ids(scheme)));
+        }
+
+        let freed = self.cx.chunks.local_store().free_chunks(&chunks);
+        self.freed_chunks += freed.chunk_count;
+        self.cx.stats.record_freed(freed);
     }
 
     /// Deletes garbage rows that every running node has had the time to see.
@@ -176,14 +227,16 @@ impl GarbageCollector {
         let mut position = self.delete_cursor;
         let mut first_in_open_epoch = None;
         loop {
-            let page = self.read_page(position, GARBAGE_ROW_RETENTION).await?;
+            let page = self.read_page(position, GarbageAction::DeleteRows).await?;
             let rows: Vec<_> =
-                page.freeable_rows.iter().map(|(released_at, segment)| (*released_at, segment.blob)).collect();
+                page.due_rows.iter().map(|(released_at, segment)| (*released_at, segment.blob)).collect();
             let commands =
                 rows.chunks(GARBAGE_ROWS_PER_COMMAND).map(|rows| Command::ExpireGarbage { rows: rows.to_vec() });
             let commits: Vec<_> = commands.map(|command| self.execute(command)).collect();
             try_join_all(commits).await?;
-            first_in_open_epoch = first_in_open_epoch.or(page.first_in_open_epoch);
+            let position_of =
+                |row: &(Timestamp, Segment)| GarbagePosition { released_at: row.0, blob: Some(row.1.blob) };
+            first_in_open_epoch = first_in_open_epoch.or(page.delayed_rows.first().map(position_of));
             self.delete_cursor = first_in_open_epoch.unwrap_or(page.end);
             match page.next {
                 Some(next) => position = next,
@@ -203,13 +256,14 @@ impl GarbageCollector {
         self.execute(Command::CloseUploadEpochs { epochs }).await
     }
 
-    async fn read_page(&self, from: GarbagePosition, extra_delay: Duration) -> Result<GarbagePage, IndexError> {
-        let view = self.cx.index.local_view();
-        let grace_period = self.cx.grace_period;
-        Ok(read_blocking(&self.cx.env.tasks, move || {
-            read_garbage_page(&BlobLiveness::new(view, grace_period)?, from, extra_delay)
-        })
-        .await?)
+    fn blob_liveness(&self) -> Result<BlobLiveness<View>, StoreError> {
+        let unread_garbage = self.cx.stats.space.policy().unread_garbage;
+        Ok(BlobLiveness::new(self.cx.index.local_view(), self.cx.grace_period)?.with_unread_garbage(unread_garbage))
+    }
+
+    async fn read_page(&self, from: GarbagePosition, action: GarbageAction) -> Result<GarbagePage, IndexError> {
+        let blob_liveness = self.blob_liveness()?;
+        Ok(read_blocking(&self.cx.env.tasks, move || read_garbage_page(&blob_liveness, from, action)).await?)
     }
 
     async fn execute(&self, command: Command) -> Result<(), IndexError> {

@@ -167,9 +167,9 @@ impl TestCell {
 
     /// Frees the chunks of garbage rows as the garbage collector does, based on the given state of the index.
     fn free_garbage(&mut self, state: MemoryStore) {
-        let page =
-            read_garbage_page(&liveness(state), GarbagePosition::default(), Duration::ZERO).expect("in-memory read");
-        let chunks: Vec<_> = page.freeable_rows.iter().flat_map(|(_, segment)| chunks_of(segment)).collect();
+        let page = read_garbage_page(&liveness(state), GarbagePosition::default(), GarbageAction::FreeChunks)
+            .expect("in-memory read");
+        let chunks: Vec<_> = page.due_rows.iter().flat_map(|(_, segment)| chunks_of(segment)).collect();
         self.free(chunks);
     }
 
@@ -186,9 +186,9 @@ impl TestCell {
 
     /// Deletes garbage rows as the leader does, based on the given state of the index.
     fn delete_rows(&mut self, state: MemoryStore) {
-        let page = read_garbage_page(&liveness(state), GarbagePosition::default(), GARBAGE_ROW_RETENTION)
+        let page = read_garbage_page(&liveness(state), GarbagePosition::default(), GarbageAction::DeleteRows)
             .expect("in-memory read");
-        let rows = page.freeable_rows.iter().map(|(released_at, segment)| (*released_at, segment.blob)).collect();
+        let rows = page.due_rows.iter().map(|(released_at, segment)| (*released_at, segment.blob)).collect();
         self.run_ok(Command::ExpireGarbage { rows });
     }
 }
@@ -348,21 +348,25 @@ fn stalled_writer_keeps_bytes_until_epoch_closes_then_is_rejected() {
 }
 
 #[test]
-fn deleted_bytes_are_kept_until_grace_ends_and_epoch_closes() {
+fn deleted_bytes_are_kept_until_grace_ends_and_cannot_be_referenced_again() {
     let mut test_cell = TestCell::new();
     test_cell.start_upload(0, 1);
     test_cell.write_chunk(0);
+    let upload = test_cell.uploads[0];
     test_cell.commit_object(0, 0);
     test_cell.delete(0);
+    test_cell.free_garbage(test_cell.view());
+    assert_eq!(test_cell.stored_chunks.len(), 1, "the chunk is kept for the grace period");
+
     test_cell.time_ms += 61_000;
     test_cell.rotate_epoch(0, &[true]);
     test_cell.free_garbage(test_cell.view());
-    assert_eq!(test_cell.stored_chunks.len(), 1, "the chunk is kept while its epoch is open");
-    test_cell.delete_rows(test_cell.view());
-    assert_eq!(test_cell.store.len(bulkhead_cell_index::keys::garbage::FAMILY), 1);
+    assert_eq!(test_cell.stored_chunks.len(), 0, "the chunk is freed although its epoch is open");
+    test_cell.uploads = vec![upload];
+    test_cell.commit_object(0, 0);
+    test_cell.check_referenced_chunks_exist().expect("a repeated commit is rejected");
+
     test_cell.rotate_epoch(0, &[true]);
-    test_cell.free_garbage(test_cell.view());
-    assert_eq!(test_cell.stored_chunks.len(), 0);
     test_cell.delete_rows(test_cell.view());
 
     assert_eq!(

@@ -8,10 +8,10 @@ use super::{
 use crate::{
     Caller, NodeContext, OpError,
     authorise::authorise,
-    blob_io, bucket,
+    bucket,
     context::{recorded_outcome, unexpected_response_error},
     data_keys::{self, EncryptionMethod},
-    etag, staged_data, validate,
+    etag, space_wait, staged_data, validate,
 };
 use bulkhead_cell_admission::cost::Cost;
 use bulkhead_cell_index::{
@@ -75,7 +75,7 @@ pub async fn run(
         return Ok(Response::Copied);
     }
 
-    blob_io::check_disk_space(node)?;
+    caller.await_input_before_commit(space_wait::wait_for_index_space(node, caller, 0)).await?;
     let sse_s3_encryption = &Encryption::new(
         node.get_or_create_account_key(caller, bucket.record.owner).await?.id,
         EncryptionKeyKind::Account,

@@ -18,7 +18,7 @@ use bulkhead_cell_index::{
     record::{BucketId, Credential, Etag, Layout},
     restrictions::RestrictionCommand,
     rewind::RewindScope,
-    undo::{self, DiskShortage, UndoCommand, UndoSize},
+    undo::{self, UndoCommand, UndoSize},
     version::{ClientVersionId, Tags},
     view::IndexView,
 };
@@ -264,7 +264,7 @@ fn rewind_outside_undo_log_is_rejected() {
 }
 
 #[test]
-fn disk_shortage_trims_largest_log_then_waits_for_space() {
+fn size_limit_trims_only_the_largest_log_and_no_more_than_needed() {
     let (mut test_index, bucket) = index_with_undo_log_and_bucket("b");
     let other_bucket = test_index.create_bucket("theirs", 2);
     for (bucket, overwrites) in [(other_bucket, 1), (bucket, 30)] {
@@ -274,40 +274,14 @@ fn disk_shortage_trims_largest_log_then_waits_for_space() {
         }
     }
 
-    // Runs ten steps of the job that trims undo logs, while the disks need `bytes` more free space. Returns the sizes
-    // of both accounts' logs in MiB.
-    let trim_during_shortage = |test_index: &mut TestIndex, bytes| {
-        let shortage = DiskShortage { bytes_to_free: bytes, reclaim_delay: DAY };
-        let mut log_bytes_max = None;
-        for _ in 0..10 {
-            log_bytes_max =
-                undo::bytes_max_during_shortage(&test_index.store, test_index.time, shortage, log_bytes_max)
-                    .expect("in-memory read");
-            expire_due_undo_records(test_index, log_bytes_max.map(|bytes| UndoSize { bytes, records: u64::MAX }));
-            advance_time(test_index);
-        }
-        (undo_log_size(test_index, 1).bytes / MIB, undo_log_size(test_index, 2).bytes / MIB)
-    };
-
-    assert_eq!(
-        trim_during_shortage(&mut test_index, 32 * MIB),
-        (30, 1),
-        "no log is trimmed if deleting all of them would not end the shortage"
-    );
-
-    assert_eq!(trim_during_shortage(&mut test_index, MIB + 1), (28, 1));
-    assert_eq!(
-        trim_during_shortage(&mut test_index, MIB + 1),
-        (28, 1),
-        "a new leader must also wait for the trimmed space to be reclaimed"
-    );
-
-    test_index.time = test_index.time.plus(DAY);
-    assert_eq!(
-        trim_during_shortage(&mut test_index, MIB),
-        (27, 1),
-        "trimming resumes if the shortage outlasts the delay"
-    );
+    for (bytes, expected_mib) in [(31 * MIB, (30, 1)), (30 * MIB - 1, (28, 1)), (30 * MIB - 1, (28, 1))] {
+        expire_due_undo_records(&mut test_index, Some(UndoSize { bytes, records: u64::MAX }));
+        advance_time(&mut test_index);
+        assert_eq!(
+            (undo_log_size(&test_index, 1).bytes / MIB, undo_log_size(&test_index, 2).bytes / MIB),
+            expected_mib
+        );
+    }
     clean_up_deleted_buckets(&mut test_index);
 }
 

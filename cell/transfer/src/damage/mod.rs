@@ -25,6 +25,7 @@ impl TransferService {
     /// backup has it.
     pub(super) async fn read_chunk(&self, blob: u128, index: u32, len: u32) -> Result<Chunk, TransferError> {
         let id = ChunkId { blob, index };
+        self.node.index.running_reads().pin_for_transfer([blob.into()], self.node.env.clock.now());
         let deadline = self.node.env.clock.now() + LOST_CHUNK_WAIT_MAX;
         loop {
             match self.node.chunks.get(id, 0..len, self.node.chunk_deadline()).await {

@@ -6,11 +6,11 @@
 
 use super::rocks::{family_handle, store_error};
 use crate::{
-    limits::{BLOB_GC_START_PERCENT, BLOB_GC_STOP_PERCENT},
+    limits::{BLOB_GC_SHORT_SPACE_PERCENT, BLOB_GC_START_PERCENT, BLOB_GC_STOP_PERCENT},
     machine::{StateColumnFamily, StoreError},
 };
-use rocksdb::DB;
-use std::sync::atomic::{AtomicBool, Ordering};
+use parking_lot::Mutex;
+use rocksdb::{BottommostLevelCompaction, CompactOptions, DB};
 
 /// The RocksDB option that enables blob garbage collection. It is off when a database is opened.
 const GC_OPTION: &str = "enable_blob_garbage_collection";
@@ -18,28 +18,58 @@ const GC_OPTION: &str = "enable_blob_garbage_collection";
 /// Switches the garbage collection of blob files on and off for one column family with large values.
 pub(super) struct BlobGcSwitch {
     family: &'static str,
-    is_on: AtomicBool,
+    is_on: Mutex<bool>,
 }
 
 impl BlobGcSwitch {
     /// Returns a switch for each family with large values.
     pub fn for_families(families: &[StateColumnFamily]) -> Vec<Self> {
         let large_value_families = families.iter().filter(|family| family.has_large_values);
-        large_value_families.map(|family| Self { family: family.name, is_on: AtomicBool::new(false) }).collect()
+        large_value_families.map(|family| Self { family: family.name, is_on: Mutex::new(false) }).collect()
     }
 
     /// Switches collection on or off by comparing the fraction of garbage with the thresholds.
     pub fn update(&self, db: &DB) -> Result<(), StoreError> {
+        let (garbage_bytes, total_bytes) = self.garbage_and_total_bytes(db)?;
+        self.switch(db, |is_on| should_collect(is_on, garbage_bytes, total_bytes))
+    }
+
+    /// Compacts the family if its blob files take at least `bytes_min`, and collects the garbage of the oldest files if
+    /// there is enough. Returns whether a blob file has become obsolete.
+    pub fn reclaim(&self, db: &DB, bytes_min: u64) -> Result<bool, StoreError> {
+        let family = family_handle(db, self.family)?;
+        if self.garbage_and_total_bytes(db)?.1 <= bytes_min {
+            return Ok(false);
+        }
+
+        db.flush_cf(family).map_err(store_error)?;
+        let (garbage_bytes, total_bytes) = self.garbage_and_total_bytes(db)?;
+        let is_on = u128::from(garbage_bytes) * 100 > u128::from(total_bytes) * u128::from(BLOB_GC_SHORT_SPACE_PERCENT);
+        self.switch(db, |_| is_on)?;
+
+        // A deleted value counts as garbage only once a compaction has merged it with its deletion marker.
+        let mut options = CompactOptions::default();
+        if is_on {
+            options.set_bottommost_level_compaction(BottommostLevelCompaction::ForceOptimized);
+        }
+        db.compact_range_cf_opt(family, None::<&[u8]>, None::<&[u8]>, &options);
+        Ok(self.garbage_and_total_bytes(db)?.1 < total_bytes)
+    }
+
+    fn garbage_and_total_bytes(&self, db: &DB) -> Result<(u64, u64), StoreError> {
         let family = family_handle(db, self.family)?;
         let read_property =
             |name| Ok::<_, StoreError>(db.property_int_value_cf(family, name).map_err(store_error)?.unwrap_or(0));
-        let garbage_bytes = read_property("rocksdb.live-blob-file-garbage-size")?;
-        let total_bytes = read_property("rocksdb.live-blob-file-size")?;
-        let was_on = self.is_on.load(Ordering::Relaxed);
-        let is_on = should_collect(was_on, garbage_bytes, total_bytes);
-        if is_on != was_on {
-            db.set_options_cf(family, &[(GC_OPTION, if is_on { "true" } else { "false" })]).map_err(store_error)?;
-            self.is_on.store(is_on, Ordering::Relaxed);
+        Ok((read_property("rocksdb.live-blob-file-garbage-size")?, read_property("rocksdb.live-blob-file-size")?))
+    }
+
+    fn switch(&self, db: &DB, new_state: impl FnOnce(bool) -> bool) -> Result<(), StoreError> {
+        let mut is_on = self.is_on.lock();
+        let should_be_on = new_state(*is_on);
+        if should_be_on != *is_on {
+            let option = (GC_OPTION, if should_be_on { "true" } else { "false" });
+            db.set_options_cf(family_handle(db, self.family)?, &[option]).map_err(store_error)?;
+            *is_on = should_be_on;
         }
         Ok(())
     }

@@ -133,6 +133,14 @@ impl Database {
         }
     }
 
+    /// Frees some space of deleted large values. Returns whether a file has become obsolete.
+    pub fn reclaim_large_values(&self, bytes_min: u64) -> Result<bool, StoreError> {
+        match self {
+            Self::Rocks(rocks) => rocks.reclaim_large_values(bytes_min),
+            Self::Memory(_) => Ok(false),
+        }
+    }
+
     /// The size of the write-ahead log. Zero for a database in memory.
     pub fn wal_bytes(&self) -> io::Result<u64> {
         match self {

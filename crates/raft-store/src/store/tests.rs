@@ -235,6 +235,31 @@ fn blob_gc_frees_overwritten_values_in_files_that_also_hold_live_ones() {
     assert!(used_bytes < written_bytes / 2, "{used_bytes} bytes are left of {written_bytes}");
 }
 
+#[test]
+fn reclaiming_frees_deleted_large_values_without_further_writes() {
+    let (_dir, store) = new_store();
+    let database = store.database();
+    let Database::Rocks(rocks) = &*database else { panic!("the state is on RocksDB") };
+    let family = rocks.db().cf_handle(LARGE_VALUES_FAMILY.name).expect("the column family exists");
+    for key in 0..400_u64 {
+        rocks.db().put_cf(family, key.to_be_bytes(), [7; 4 << 10]).expect("written");
+        if key % 10 == 9 {
+            database.flush_and_compact().expect("flushed and compacted");
+        }
+    }
+    (0..400_u64).step_by(2).for_each(|key| rocks.db().delete_cf(family, key.to_be_bytes()).expect("deleted"));
+
+    let used_bytes = || rocks.db().property_int_value_cf(family, "rocksdb.live-blob-file-size").expect("a property");
+    assert!(!database.reclaim_large_values(u64::MAX).expect("nothing to do"));
+    let freeing_count = (0..30).filter(|_| database.reclaim_large_values(0).expect("compacted")).count();
+    assert!(freeing_count > 0 && used_bytes() < Some(230 * (4 << 10)), "{:?} bytes are left", used_bytes());
+    assert!(
+        (1..400_u64)
+            .step_by(2)
+            .all(|key| rocks.db().get_cf(family, key.to_be_bytes()).is_ok_and(|value| value.is_some()))
+    );
+}
+
 /// The most bytes that one lookup may read: one filter block, one index block and one data block, which vary a little
 /// in size.
 const LOOKUP_BYTES_MAX: u64 = 16 << 10;

@@ -1,6 +1,7 @@
 //! Erasure coding in the cell simulation: the checks at the end of a random run, and scripted [`scenarios`].
 
 mod object;
+pub mod overwrites;
 pub mod raw_space;
 mod replacement;
 pub mod scenarios;

@@ -27,7 +27,7 @@ use std::{cell::Cell, collections::BTreeMap};
 
 const OBJECT_COUNT: u64 = 10;
 /// The size of each object: exactly two chunks, so that all chunk copies have the same length.
-const OBJECT_BYTES: u64 = 128 << 10;
+pub(super) const OBJECT_BYTES: u64 = 128 << 10;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum PutOutcome {

@@ -1,7 +1,10 @@
 //! Scenarios that inject faults at chosen stages of erasure coding, which random runs would seldom hit. The seed varies
 //! timing and torn writes.
 
-use super::object::{ATTEMPTS_MAX, COPIES_PER_CHUNK, SCHEME, Stage, TrackedObject};
+use super::{
+    object::{ATTEMPTS_MAX, COPIES_PER_CHUNK, SCHEME, Stage, TrackedObject},
+    overwrites::{self, SmallSpace},
+};
 use crate::{
     client::{BUCKET, RequestOutcome, test_account_id},
     disk_slots::{DiskDefect, INITIAL_DISK_COUNT, disk_slot_of},
@@ -22,6 +25,7 @@ use bytes::Bytes;
 use http::Method;
 
 const FIRST_SEED: u64 = 900_000;
+const FIRST_SEED_WITH_OVERWRITES: u64 = 980_000;
 const FIRST_SEED_WITH_REPLACEMENTS: u64 = 990_000;
 /// How long a scenario waits to confirm that a state does not change. It spans many grace periods and many passes of
 /// the census and erasure-coding jobs.
@@ -41,6 +45,7 @@ pub enum CodingScenario {
     LifecycleTransition,
     ReplacementsInThreeNodeCell,
     ReplacementsInNineNodeCell,
+    Overwrites(SmallSpace),
 }
 
 impl CodingScenario {
@@ -56,13 +61,22 @@ impl CodingScenario {
         Self::CodingFallsBehind,
         Self::LifecycleTransition,
     ];
+    const WITH_OVERWRITES: [Self; 4] = [
+        Self::Overwrites(SmallSpace::StandaloneDisk),
+        Self::Overwrites(SmallSpace::ReplicatedDisks),
+        Self::Overwrites(SmallSpace::CodedDisks),
+        Self::Overwrites(SmallSpace::CodedCapacity),
+    ];
     const WITH_REPLACEMENTS: [Self; 2] = [Self::ReplacementsInThreeNodeCell, Self::ReplacementsInNineNodeCell];
 
     pub fn for_seed(seed: u64) -> Option<Self> {
         let round_robin =
             |first_seed: u64, scenarios: &[Self]| scenarios[(seed - first_seed) as usize % scenarios.len()];
         match seed {
-            FIRST_SEED..FIRST_SEED_WITH_REPLACEMENTS => Some(round_robin(FIRST_SEED, &Self::WITHOUT_REPLACEMENTS)),
+            FIRST_SEED..FIRST_SEED_WITH_OVERWRITES => Some(round_robin(FIRST_SEED, &Self::WITHOUT_REPLACEMENTS)),
+            FIRST_SEED_WITH_OVERWRITES..FIRST_SEED_WITH_REPLACEMENTS => {
+                Some(round_robin(FIRST_SEED_WITH_OVERWRITES, &Self::WITH_OVERWRITES))
+            }
             FIRST_SEED_WITH_REPLACEMENTS..FIRST_SEED_WITH_MOVES => {
                 Some(round_robin(FIRST_SEED_WITH_REPLACEMENTS, &Self::WITH_REPLACEMENTS))
             }
@@ -99,6 +113,11 @@ impl CodingScenario {
             Self::LifecycleTransition => run_lifecycle_transition(simulation),
             Self::ReplacementsInThreeNodeCell | Self::ReplacementsInNineNodeCell => {
                 super::replacement::replace_nodes(simulation)
+            }
+            // The checks below expect garbage to be gone, which takes hours with this scenario's grace period.
+            Self::Overwrites(small_space) => {
+                overwrites::run(simulation, small_space)?;
+                return simulation.await_identical_indexes();
             }
         }?;
 
