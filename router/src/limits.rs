@@ -6,6 +6,7 @@ use std::time::Duration;
 /// Requests in flight through this router.
 pub const IN_FLIGHT_MAX: usize = 8192;
 /// The maximum number of requests in flight to one cell, so that a cell that hangs leaves capacity for the others.
+/// On a small machine, it is half of the client connections.
 pub const IN_FLIGHT_PER_CELL_MAX: usize = 1024;
 const _: () = assert!(IN_FLIGHT_PER_CELL_MAX * 8 <= IN_FLIGHT_MAX);
 /// The maximum number of requests that one account may have in flight to its cell. The rest of the cell's limit is for

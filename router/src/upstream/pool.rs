@@ -97,7 +97,7 @@ impl Upstreams {
             let requests_max = if is_standalone {
                 self.env.budgets.client_connections.min(limits::IN_FLIGHT_MAX)
             } else {
-                limits::IN_FLIGHT_PER_CELL_MAX
+                (self.env.budgets.client_connections / 2).min(limits::IN_FLIGHT_PER_CELL_MAX)
             };
             let shared_state =
                 old_cell.map_or_else(|| Arc::new(SharedCellState::new(&self.env, requests_max)), |cell| cell.state());
