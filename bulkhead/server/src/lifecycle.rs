@@ -7,7 +7,10 @@ use crate::{
     data_dir,
     declarations::Declarations,
     environment::Environment,
-    limits::{DECLARATIONS_WAIT, METRICS_CONNECTIONS_MAX, PART_READY_TIMEOUT, RETRY_PAUSE, WAIT_LOG_INTERVAL},
+    limits::{
+        DECLARATIONS_WAIT, MEMORY_RELEASE_INTERVAL, METRICS_CONNECTIONS_MAX, PART_READY_TIMEOUT, RETRY_PAUSE,
+        WAIT_LOG_INTERVAL,
+    },
     parts::Parts,
     regenerate, start_message, trial, working_overrides,
 };
@@ -26,6 +29,7 @@ use bulkhead_router::console::ConsoleFactory;
 use bulkhead_service::{
     Env,
     budgets::{Budgets, ProcessKind},
+    env::Clock,
     health,
     http::{self, ClientConnections, ListenerOptions},
     shutdown,
@@ -92,6 +96,7 @@ pub async fn run(
         || ready_file.iter().try_for_each(|file| host_dir::not_found_as_none(fs::remove_file(file)).map(drop));
     remove_ready_file().context("cannot remove the ready file")?;
 
+    let release_memory = release_free_memory(env.clock.clone());
     let prepare_and_serve = async {
         let (server, state) = Server::prepare(options, environment, console_factory, env)?;
         server.serve(state, &mut parts).await
@@ -102,6 +107,7 @@ pub async fn run(
         biased;
         signal_result = &mut signal => signal_result.map(|()| StopReason::Signal).map_err(Into::into),
         result = Box::pin(prepare_and_serve) => result,
+        never = release_memory => match never {},
     };
 
     let removal = remove_ready_file();
@@ -113,6 +119,15 @@ pub async fn run(
     // A signal that arrived while the parts were stopping would be lost in a restart.
     let has_late_signal = reason == StopReason::Reconfigured && signal.now_or_never().is_some();
     Ok(if has_late_signal { StopReason::Signal } else { reason })
+}
+
+/// The allocator returns free memory only in the course of further work, so an idle server would keep what its start or
+/// its last load needed. This runs on the main thread, because the start leaves most of its garbage in that one's heap.
+async fn release_free_memory(clock: Clock) -> Infallible {
+    loop {
+        clock.sleep_coarse(MEMORY_RELEASE_INTERVAL).await;
+        mimalloc::collect(true);
+    }
 }
 
 fn default_log_filter(dir: &Path) -> String {

@@ -12,6 +12,8 @@ pub const WAIT_LOG_INTERVAL: Duration = Duration::from_secs(2);
 /// a slightly different size after every write.
 pub const CAPACITY_CHANGE_PERMILLE_MIN: u64 = 10;
 
+/// How often memory that has been freed is returned to the system.
+pub const MEMORY_RELEASE_INTERVAL: Duration = Duration::from_secs(2);
 /// The maximum number of connections to the listener for metrics and health checks.
 pub const METRICS_CONNECTIONS_MAX: usize = 32;
 

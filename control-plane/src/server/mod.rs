@@ -25,7 +25,7 @@ use crate::{
     transfers::{backups, failovers, moves, standbys, workers},
 };
 use axum::{Extension, Json, Router, extract::DefaultBodyLimit, middleware};
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 use tower::ServiceExt as _;
 
 const ROUTE_MODULES: &[fn(Routes) -> Routes] = &[
@@ -64,12 +64,16 @@ pub fn build_api_router(cx: Context, publisher: Arc<RoutingPublisher>, tokens: C
     let authenticator = Arc::new(Authenticator { tokens, directory: cx.directory.clone(), on_machine_token_use });
     let (router, endpoints) =
         ROUTE_MODULES.iter().fold(Routes::new(Arc::clone(&authenticator)), |routes, add| add(routes)).finish();
-    let openapi_document = Arc::new(openapi::document(&endpoints));
     let audit_commands: AuditCommands =
         Arc::new(endpoints.iter().flat_map(|endpoint| endpoint.spec.audit_actions).copied().collect());
+    // The document takes several MiB, and most processes are never asked for it.
+    let openapi_document = Arc::new(LazyLock::new(move || openapi::document(&endpoints)));
 
     let service = router
-        .route(openapi::DOCUMENT.spec.path, axum::routing::get(async move || Json(openapi_document.as_ref().clone())))
+        .route(
+            openapi::DOCUMENT.spec.path,
+            axum::routing::get(async move || Json(LazyLock::force(&openapi_document).clone())),
+        )
         .fallback(async || HttpError::not_found("there is no such resource; GET /v1/openapi.json lists all of them"))
         .method_not_allowed_fallback(async || HttpError::method_not_allowed())
         // The middleware layers are listed outermost first. They are added in one call, because each call to `layer`
