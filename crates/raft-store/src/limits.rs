@@ -209,6 +209,11 @@ pub const BLOB_GC_START_PERCENT: u64 = 30;
 pub const BLOB_GC_STOP_PERCENT: u64 = 15;
 /// While disk space is short, garbage is collected from this percentage on.
 pub const BLOB_GC_SHORT_SPACE_PERCENT: u64 = 8;
+/// Such a collection needs this much free space, and rewrites at most the free space divided by this number.
+pub const BLOB_GC_FREE_BYTES_MIN: u64 = 64 << 20;
+pub const BLOB_GC_FREE_SPACE_DIVISOR: u64 = 3;
+/// It flushes a memtable to find garbage only if the memtable has this many deletions. Tiny files would pile up.
+pub const BLOB_GC_DELETIONS_MIN: u64 = 1_024;
 /// During garbage collection, the fraction of blob files, oldest first, from which a compaction copies the live values.
 pub const BLOB_GC_AGE_CUTOFF: f64 = 0.1;
 /// A range is compacted if an iterator must skip more than this many entries to get past its deleted keys.

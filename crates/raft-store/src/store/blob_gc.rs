@@ -4,16 +4,26 @@
 //! little was deleted there. In a full cell that means gigabytes of copying for a few thousand writes. So collection is
 //! switched on and off according to the fraction of garbage.
 
-use super::rocks::{family_handle, store_error};
+use super::{
+    files,
+    rocks::{family_handle, store_error},
+};
 use crate::{
-    limits::{BLOB_GC_SHORT_SPACE_PERCENT, BLOB_GC_START_PERCENT, BLOB_GC_STOP_PERCENT},
+    limits::{
+        BLOB_GC_AGE_CUTOFF, BLOB_GC_DELETIONS_MIN, BLOB_GC_FREE_BYTES_MIN, BLOB_GC_FREE_SPACE_DIVISOR,
+        BLOB_GC_SHORT_SPACE_PERCENT, BLOB_GC_START_PERCENT, BLOB_GC_STOP_PERCENT,
+    },
     machine::{StateColumnFamily, StoreError},
 };
+use bulkhead_service::durable::not_found_as_none;
 use parking_lot::Mutex;
 use rocksdb::{BottommostLevelCompaction, CompactOptions, DB};
+use std::{io, path::Path};
 
 /// The RocksDB option that enables blob garbage collection. It is off when a database is opened.
 const GC_OPTION: &str = "enable_blob_garbage_collection";
+/// The fraction of the blob files, oldest first, that a compaction rewrites while collection is on.
+const AGE_CUTOFF_OPTION: &str = "blob_garbage_collection_age_cutoff";
 
 /// Switches the garbage collection of blob files on and off for one column family with large values.
 pub(super) struct BlobGcSwitch {
@@ -34,33 +44,50 @@ impl BlobGcSwitch {
         self.switch(db, |is_on| should_collect(is_on, garbage_bytes, total_bytes))
     }
 
-    /// Compacts the family if its blob files take at least `bytes_min`, and collects the garbage of the oldest files if
-    /// there is enough. Returns whether a blob file has become obsolete.
+    /// Compacts the family if its blob files take more than `bytes_min` and may hold garbage. If there is enough
+    /// garbage, also rewrites the oldest files, as far as the disk has space. Returns whether the files have shrunk.
     pub fn reclaim(&self, db: &DB, bytes_min: u64) -> Result<bool, StoreError> {
         let family = family_handle(db, self.family)?;
-        if self.garbage_and_total_bytes(db)?.1 <= bytes_min {
+        let (garbage_bytes, total_bytes) = self.garbage_and_total_bytes(db)?;
+        let is_on = u128::from(garbage_bytes) * 100 > u128::from(total_bytes) * u128::from(BLOB_GC_SHORT_SPACE_PERCENT);
+        // A deleted value counts as garbage only once a compaction has merged it with its deletion marker.
+        let has_unmerged_deletions = self.property(db, "rocksdb.num-files-at-level0")? > 0
+            || self.property(db, "rocksdb.num-deletes-active-mem-table")? >= BLOB_GC_DELETIONS_MIN;
+        if total_bytes <= bytes_min || !(is_on || has_unmerged_deletions) {
+            return Ok(false);
+        }
+
+        // RocksDB stops accepting writes if a flush or a compaction runs out of space.
+        let io_error = |error: io::Error| StoreError::Store(format!("cannot measure the blob files: {error}"));
+        let free_bytes = files::free_bytes(db.path()).map_err(io_error)?;
+        if free_bytes < BLOB_GC_FREE_BYTES_MIN {
             return Ok(false);
         }
 
         db.flush_cf(family).map_err(store_error)?;
-        let (garbage_bytes, total_bytes) = self.garbage_and_total_bytes(db)?;
-        let is_on = u128::from(garbage_bytes) * 100 > u128::from(total_bytes) * u128::from(BLOB_GC_SHORT_SPACE_PERCENT);
+        let total_bytes = self.garbage_and_total_bytes(db)?.1;
+        let set_age_cutoff =
+            |cutoff: f64| db.set_options_cf(family, &[(AGE_CUTOFF_OPTION, &cutoff.to_string())]).map_err(store_error);
+        set_age_cutoff(age_cutoff(&blob_file_sizes(db.path()).map_err(io_error)?, free_bytes))?;
         self.switch(db, |_| is_on)?;
 
-        // A deleted value counts as garbage only once a compaction has merged it with its deletion marker.
         let mut options = CompactOptions::default();
         if is_on {
             options.set_bottommost_level_compaction(BottommostLevelCompaction::ForceOptimized);
         }
         db.compact_range_cf_opt(family, None::<&[u8]>, None::<&[u8]>, &options);
+        self.switch(db, |_| false)?;
+        set_age_cutoff(BLOB_GC_AGE_CUTOFF)?;
         Ok(self.garbage_and_total_bytes(db)?.1 < total_bytes)
     }
 
+    fn property(&self, db: &DB, name: &str) -> Result<u64, StoreError> {
+        Ok(db.property_int_value_cf(family_handle(db, self.family)?, name).map_err(store_error)?.unwrap_or(0))
+    }
+
     fn garbage_and_total_bytes(&self, db: &DB) -> Result<(u64, u64), StoreError> {
-        let family = family_handle(db, self.family)?;
-        let read_property =
-            |name| Ok::<_, StoreError>(db.property_int_value_cf(family, name).map_err(store_error)?.unwrap_or(0));
-        Ok((read_property("rocksdb.live-blob-file-garbage-size")?, read_property("rocksdb.live-blob-file-size")?))
+        let garbage_bytes = self.property(db, "rocksdb.live-blob-file-garbage-size")?;
+        Ok((garbage_bytes, self.property(db, "rocksdb.live-blob-file-size")?))
     }
 
     fn switch(&self, db: &DB, new_state: impl FnOnce(bool) -> bool) -> Result<(), StoreError> {
@@ -75,6 +102,29 @@ impl BlobGcSwitch {
     }
 }
 
+/// Returns the sizes of the database's blob files, oldest first.
+fn blob_file_sizes(dir: &Path) -> io::Result<Vec<u64>> {
+    let mut paths = files::list_dir(dir)?;
+    paths.retain(|path| path.extension().is_some_and(|extension| extension == "blob"));
+    // The names are numbers, which can outgrow their padding.
+    paths.sort_by_key(|path| (path.as_os_str().len(), path.clone()));
+    let sizes = paths.iter().map(|path| Ok(not_found_as_none(path.metadata())?.map(|file| file.len())));
+    sizes.filter_map(Result::transpose).collect()
+}
+
+/// Returns the fraction of the files to rewrite: about [`BLOB_GC_AGE_CUTOFF`] of their bytes, and no more than fits.
+fn age_cutoff(sizes: &[u64], free_bytes: u64) -> f64 {
+    let wanted_bytes = sizes.iter().sum::<u64>() as f64 * BLOB_GC_AGE_CUTOFF;
+    let mut bytes = 0;
+    let selected_files = sizes.iter().take_while(|size| {
+        let is_wanted = (bytes as f64) < wanted_bytes;
+        bytes += **size;
+        is_wanted && bytes <= free_bytes / BLOB_GC_FREE_SPACE_DIVISOR
+    });
+    // RocksDB rounds the number of files down.
+    ((selected_files.count() as f64 + 0.5) / sizes.len().max(1) as f64).min(1.0)
+}
+
 /// Returns whether garbage collection should be on. It starts at a high threshold and stops at a lower one, so that it
 /// does not toggle constantly and runs only while it can free a useful amount of space.
 fn should_collect(is_on: bool, garbage_bytes: u64, total_bytes: u64) -> bool {
@@ -85,6 +135,18 @@ fn should_collect(is_on: bool, garbage_bytes: u64, total_bytes: u64) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn rewritten_files_are_chosen_by_size_and_fit_on_the_disk() {
+        let file_count =
+            |sizes: &[u64], free_bytes| (age_cutoff(sizes, free_bytes) * sizes.len() as f64).floor().to_string();
+        let large_and_tiny_files = [[100; 20], [1; 20]].concat();
+        assert_eq!(
+            [u64::MAX, 300, 299].map(|free_bytes| file_count(&large_and_tiny_files, free_bytes)),
+            ["3", "1", "0"]
+        );
+        assert_eq!(file_count(&[100], u64::MAX), "1");
+    }
 
     #[test]
     fn collection_starts_at_high_threshold_and_stops_at_low_threshold() {

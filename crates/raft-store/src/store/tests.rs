@@ -249,6 +249,8 @@ fn reclaiming_frees_deleted_large_values_without_further_writes() {
     }
     (0..400_u64).step_by(2).for_each(|key| rocks.db().delete_cf(family, key.to_be_bytes()).expect("deleted"));
 
+    rocks.db().flush_cf(family).expect("flushed");
+
     let used_bytes = || rocks.db().property_int_value_cf(family, "rocksdb.live-blob-file-size").expect("a property");
     assert!(!database.reclaim_large_values(u64::MAX).expect("nothing to do"));
     let freeing_count = (0..30).filter(|_| database.reclaim_large_values(0).expect("compacted")).count();
