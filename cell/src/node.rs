@@ -44,7 +44,7 @@ use bulkhead_cell_jobs::{
 use bulkhead_cell_limits::{ROUTER_STALL_TIMEOUT, standalone::STARTUP_RESERVE_BYTES};
 use bulkhead_cell_ops::{
     NodeContext, control_plane_client::ControlPlaneClient, encryption::startup, faults::FaultInjector,
-    journal::Journals,
+    journal::Journals, spool::Spool,
 };
 use bulkhead_cell_s3::{RequestGuards, S3Service, VoucherKeys};
 use bulkhead_cell_transfer::TransferService;
@@ -188,7 +188,11 @@ impl Node {
                 .with_capacity(config.blueprint.capacity.clone())
                 .with_raw_space_budget(config.blueprint.raw_space_budget())
                 .with_standalone(config.blueprint.is_standalone())
-                .with_spool(bulkhead_cell_ops::spool::Spool::open(&config.file.data, env.clone()))
+                .with_spool(Spool::open(
+                    &config.file.data,
+                    chunks.local_store().index_disk_reserve_bytes(),
+                    env.clone(),
+                ))
                 .with_admission(admission.clone())
                 .with_fault_injector(fault_injector.clone());
 
@@ -533,6 +537,7 @@ fn maintenance_jobs(
         purge_requests: purge_requests.clone(),
         raw_space_budget: node_context.raw_space_budget,
         capacity: config.blueprint.capacity.clone(),
+        spool: node_context.spool.clone(),
     }
 }
 

@@ -19,8 +19,20 @@ use tokio::time::Instant;
 pub struct RunningReads {
     views: Mutex<ViewGenerations>,
     pin_counts: Mutex<BTreeMap<BlobId, usize>>,
-    /// When the pin of each blob that a transfer reads expires. A transfer reads in many separate calls.
-    transfer_pins: Mutex<BTreeMap<BlobId, Instant>>,
+    transfer_pins: Mutex<TransferPins>,
+}
+
+/// The blobs of the pages that were exported. A transfer reads them in many separate calls, so they are pinned for a
+/// time.
+#[derive(Debug, Default)]
+struct TransferPins {
+    /// The pages by number, each with the time at which its pins expire.
+    pages: BTreeMap<u64, (BTreeSet<BlobId>, Instant)>,
+    blobs_and_pages: BTreeSet<(BlobId, u64)>,
+}
+
+fn pages_with(blobs_and_pages: &BTreeSet<(BlobId, u64)>, blob: BlobId) -> impl Iterator<Item = u64> {
+    blobs_and_pages.range((blob, 0)..=(blob, u64::MAX)).map(|(_, page)| *page)
 }
 
 /// Held by all views that were taken between two calls of [`RunningReads::oldest_view_time`].
@@ -62,29 +74,51 @@ impl Drop for ReadPin {
 }
 
 impl RunningReads {
-    /// Pins blobs until the result is dropped. The view in which they were found must still be open.
+    /// Pins blobs until the result is dropped. The view in which they are found must not have been dropped yet.
     pub fn pin(self: &Arc<Self>, blobs: impl IntoIterator<Item = BlobId>) -> ReadPin {
         let pin = ReadPin { reads: Arc::clone(self), blobs: Mutex::default() };
         blobs.into_iter().for_each(|blob| pin.add(blob));
         pin
     }
 
-    /// Pins blobs for [`TRANSFER_PIN_DURATION`]. A transfer that finds a blob missing anyway exports its page again.
+    /// Renews the pins of every page that has all of these blobs, or else pins them as a new page. A page therefore
+    /// stays pinned until none of its blobs has been read for [`TRANSFER_PIN_DURATION`]. A transfer that finds a blob
+    /// missing anyway exports its page again.
     pub fn pin_for_transfer(&self, blobs: impl IntoIterator<Item = BlobId>, now: Instant) {
-        let mut pins = self.transfer_pins.lock();
-        for blob in blobs {
-            if pins.len() < TRANSFER_PINS_MAX || pins.contains_key(&blob) {
-                pins.insert(blob, now + TRANSFER_PIN_DURATION);
+        let blobs = BTreeSet::from_iter(blobs);
+        let Some(&first_blob) = blobs.first() else { return };
+        let expires_at = now + TRANSFER_PIN_DURATION;
+        let TransferPins { pages, blobs_and_pages } = &mut *self.transfer_pins.lock();
+
+        let mut is_renewed = false;
+        for number in pages_with(blobs_and_pages, first_blob) {
+            if let Some(page) = pages.get_mut(&number).filter(|page| blobs.is_subset(&page.0)) {
+                page.1 = expires_at;
+                is_renewed = true;
             }
+        }
+
+        let free_pins = TRANSFER_PINS_MAX.saturating_sub(blobs_and_pages.len());
+        if !is_renewed && free_pins > 0 {
+            let number = pages.last_key_value().map_or(0, |(number, _)| number + 1);
+            let blobs: BTreeSet<_> = blobs.into_iter().take(free_pins).collect();
+            blobs_and_pages.extend(blobs.iter().map(|blob| (*blob, number)));
+            pages.insert(number, (blobs, expires_at));
         }
     }
 
     pub fn expire_transfer_pins(&self, now: Instant) {
-        self.transfer_pins.lock().retain(|_, expires_at| *expires_at > now);
+        let TransferPins { pages, blobs_and_pages } = &mut *self.transfer_pins.lock();
+        for (number, (blobs, _)) in pages.extract_if(.., |_, (_, expires_at)| *expires_at <= now) {
+            for blob in blobs {
+                blobs_and_pages.remove(&(blob, number));
+            }
+        }
     }
 
     pub fn is_pinned(&self, blob: BlobId) -> bool {
-        self.pin_counts.lock().contains_key(&blob) || self.transfer_pins.lock().contains_key(&blob)
+        self.pin_counts.lock().contains_key(&blob)
+            || pages_with(&self.transfer_pins.lock().blobs_and_pages, blob).next().is_some()
     }
 
     /// Call this before taking a view, and keep the result as long as the view.
@@ -176,6 +210,22 @@ mod tests {
         assert!(reads.is_pinned(blob));
         reads.expire_transfer_pins(now + TRANSFER_PIN_DURATION);
         assert!(!reads.is_pinned(blob));
+    }
+
+    #[test]
+    fn read_of_one_blob_renews_every_page_that_has_it() {
+        let reads = RunningReads::default();
+        let blobs = [1, 2, 3, 4].map(BlobId::from);
+        let now = Clock::system().now();
+        for page in [&blobs[..2], &blobs[1..3], &blobs[3..]] {
+            reads.pin_for_transfer(page.iter().copied(), now);
+        }
+
+        reads.pin_for_transfer([blobs[1]], now + TRANSFER_PIN_DURATION / 2);
+        reads.expire_transfer_pins(now + TRANSFER_PIN_DURATION);
+        assert_eq!(blobs.map(|blob| reads.is_pinned(blob)), [true, true, true, false]);
+        reads.expire_transfer_pins(now + TRANSFER_PIN_DURATION * 2);
+        assert_eq!(blobs.map(|blob| reads.is_pinned(blob)), [false; 4]);
     }
 
     #[test]

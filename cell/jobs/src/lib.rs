@@ -85,6 +85,7 @@ pub struct MaintenanceJobs {
     pub capacity: Capacity,
     /// `None` in a cell without erasure coding.
     pub raw_space_budget: Option<RawSpaceBudget>,
+    pub spool: bulkhead_cell_ops::spool::Spool,
 }
 
 impl MaintenanceJobs {
@@ -100,6 +101,7 @@ impl MaintenanceJobs {
             purge_requests,
             capacity,
             raw_space_budget,
+            spool,
         } = self;
 
         let index = cx.index.clone();
@@ -111,7 +113,7 @@ impl MaintenanceJobs {
         if cx.chunks.is_standalone() {
             runner.start(upload_epochs::FullDiskEpochRotation(cx.clone()));
         }
-        runner.start(space::SpaceController::new(cx.clone(), &capacity, raw_space_budget));
+        runner.start(space::SpaceController::new(cx.clone(), &capacity, raw_space_budget, spool));
         runner.start(space::IndexCompaction(cx.clone()));
         runner.start(garbage::GarbageCollector::new(cx.clone()));
         runner.start(census::Census::new(cx.clone(), census_interval));

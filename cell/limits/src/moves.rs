@@ -104,6 +104,8 @@ pub const AFFECTED_OBJECTS_LISTED: usize = 16 * LISTED_LOST_CHUNKS_MAX;
 /// The maximum number of pages of rows that a node scans to find the objects with lost chunks, each time it lists those
 /// chunks.
 pub const AFFECTED_OBJECT_PAGES_PER_CALL: usize = 64;
+/// The total size of the rows that a node remembers from one such scan, to prove that no object needs a lost chunk.
+pub const UNAFFECTED_ROW_BYTES_MAX: usize = AFFECTED_OBJECT_PAGES_PER_CALL * PAGE_BYTES_MAX;
 /// A node is busy when tenants use more than this percentage of its concurrency limit.
 pub const BUSY_UTILISATION_PERCENT: u64 = 50;
 /// A node also counts as busy for this long if, within a period of this length, at least

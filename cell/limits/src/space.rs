@@ -45,6 +45,7 @@ pub const PACING_BURST: Duration = Duration::from_millis(250);
 pub const SURVEYED_PAGES_MAX: usize = 64;
 /// The deleted blobs that a node can list as being read. Beyond that, later garbage waits for those reads too.
 pub const GARBAGE_IN_USE_MAX: usize = 16_384;
-/// How long a blob counts as being read after a transfer has listed it or read a chunk of it, and for how many blobs.
+/// How long the blobs of a page count as being read after a transfer has exported the page or read one of them, and the
+/// number of blobs in all such pages.
 pub const TRANSFER_PIN_DURATION: Duration = Duration::from_secs(60);
 pub const TRANSFER_PINS_MAX: usize = 1 << 17;

@@ -81,7 +81,7 @@ pub struct AccountBlobStore {
     /// The key from which the keys of the blobs are derived.
     pub secret: Secret,
     /// Pins the blobs that were read, because a deduplicated upload may have to read them again before its commit.
-    read_pin: Arc<ReadPin>,
+    pub(super) read_pin: Arc<ReadPin>,
 }
 
 impl AccountBlobStore {

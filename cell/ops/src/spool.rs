@@ -2,7 +2,7 @@
 //!
 //! Each file is encrypted with a random key that is never stored, which also reveals any damage when the file is read.
 //! Nothing is synced, because no upload survives its process. A file is open only during a read or a write, so waiting
-//! uploads hold no descriptors. All files together take at most half of the disk's free space.
+//! uploads hold no descriptors. All files together take at most half of the disk's free space beyond its reserve.
 
 use super::{
     OpError,
@@ -37,6 +37,8 @@ pub struct Spool(Arc<Shared>);
 
 struct Shared {
     dir: PathBuf,
+    /// The bytes that must stay free on the disk, for the index.
+    reserve_bytes: u64,
     env: Env,
     operation_permits: Semaphore,
     /// The plaintext bytes in all files.
@@ -54,21 +56,30 @@ enum SpoolError {
 }
 
 impl Spool {
-    /// Uses `dir`, which is created when it is first needed.
+    /// Uses `dir`, which is created when it is first needed, and is on a disk without a reserve.
     pub fn new(dir: PathBuf, env: Env) -> Self {
+        Self::with_reserve(dir, 0, env)
+    }
+
+    fn with_reserve(dir: PathBuf, reserve_bytes: u64, env: Env) -> Self {
         let operation_permits = Semaphore::new(SPOOL_OPERATIONS_MAX);
-        Self(Arc::new(Shared { dir, env, operation_permits, used_bytes: AtomicU64::new(0) }))
+        Self(Arc::new(Shared { dir, reserve_bytes, env, operation_permits, used_bytes: AtomicU64::new(0) }))
     }
 
     /// Opens the spool of the node that has locked `data_dir`, and deletes the files that a crash has left.
-    pub fn open(data_dir: &Path, env: Env) -> Self {
+    pub fn open(data_dir: &Path, reserve_bytes: u64, env: Env) -> Self {
         let dir = data_dir.join(DIR_NAME);
         if let Err(error) = fs::remove_dir_all(&dir)
             && error.kind() != ErrorKind::NotFound
         {
             tracing::warn!(dir = %dir.display(), %error, "could not delete the files of unfinished uploads");
         }
-        Self::new(dir, env)
+        Self::with_reserve(dir, reserve_bytes, env)
+    }
+
+    /// The bytes in all files.
+    pub fn used_bytes(&self) -> u64 {
+        self.0.used_bytes.load(Ordering::Relaxed)
     }
 
     pub(super) fn clock(&self) -> &Clock {
@@ -179,7 +190,7 @@ impl SpoolFile {
 
         let mut file = File::options().append(true).open(&self.path)?;
         let stat = rustix::fs::fstatvfs(&file).map_err(io::Error::from)?;
-        if used_bytes > stat.f_bavail.saturating_mul(stat.f_frsize) {
+        if used_bytes > stat.f_bavail.saturating_mul(stat.f_frsize).saturating_sub(self.spool.0.reserve_bytes) {
             return Err(SpoolError::Full);
         }
         Ok(file.write_all(&self.cipher.encrypt(ChunkPosition { index, len, is_last: false }, bytes))?)
@@ -217,7 +228,7 @@ mod tests {
     #[tokio::test]
     async fn bytes_are_encrypted_on_disk_and_leave_nothing_behind() {
         let dir = tempfile::tempdir().expect("a directory");
-        let spool = Spool::open(dir.path(), Env::for_tests(1));
+        let spool = Spool::open(dir.path(), 0, Env::for_tests(1));
         let mut expected = Vec::new();
         let mut spooled = spool.store(Vec::new()).await.expect("stored");
         for count in [1, 100, 5_000, 700, 3] {
@@ -237,7 +248,7 @@ mod tests {
     #[tokio::test]
     async fn damaged_file_is_not_returned() {
         let dir = tempfile::tempdir().expect("a directory");
-        let spooled = Spool::open(dir.path(), Env::for_tests(1)).store(TEXT.repeat(1_000)).await.expect("stored");
+        let spooled = Spool::open(dir.path(), 0, Env::for_tests(1)).store(TEXT.repeat(1_000)).await.expect("stored");
         let path = &files(dir.path())[0];
         let mut on_disk = fs::read(path).expect("the file is readable");
         on_disk[100] ^= 1;
@@ -248,18 +259,25 @@ mod tests {
     #[tokio::test]
     async fn spool_that_is_larger_than_the_free_space_does_not_grow() {
         let dir = tempfile::tempdir().expect("a directory");
-        let spool = Spool::open(dir.path(), Env::for_tests(1));
+        let spool = Spool::open(dir.path(), 0, Env::for_tests(1));
         spool.0.used_bytes.store(u64::MAX / 2, Ordering::Relaxed);
         assert!(matches!(spool.store(TEXT.repeat(1_000)).await, Err(OpError::SlowDown(_))));
         assert!(files(dir.path()).is_empty());
     }
 
     #[tokio::test]
+    async fn spool_does_not_use_the_reserve() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let spool = Spool::open(dir.path(), u64::MAX, Env::for_tests(1));
+        assert!(matches!(spool.store(TEXT.repeat(1_000)).await, Err(OpError::SlowDown(_))));
+    }
+
+    #[tokio::test]
     async fn files_of_an_earlier_process_are_deleted() {
         let dir = tempfile::tempdir().expect("a directory");
-        let _spooled = Spool::open(dir.path(), Env::for_tests(1)).store(TEXT.repeat(1_000)).await.expect("stored");
+        let _spooled = Spool::open(dir.path(), 0, Env::for_tests(1)).store(TEXT.repeat(1_000)).await.expect("stored");
         assert_eq!(files(dir.path()).len(), 1);
-        Spool::open(dir.path(), Env::for_tests(2));
+        Spool::open(dir.path(), 0, Env::for_tests(2));
         assert!(files(dir.path()).is_empty());
     }
 }

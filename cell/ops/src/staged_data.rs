@@ -21,6 +21,7 @@ use bulkhead_cell_index::{
     encryption::EncryptionKeyKind,
     manifest::{AssembledLayout, Manifest, OriginBlobIds, Run},
     record::{Bucket, BucketId, ChecksumAlgorithm, Layout, Object},
+    running_reads::ReadPin,
     sharing::BlobReferences,
     upload_epochs::BlobLease,
     view::IndexView,
@@ -30,7 +31,7 @@ use bulkhead_cell_limits::{
     dedup::{UPLOAD_MANIFEST_BYTES_MAX, WRITE_MANIFEST_BYTES_MAX},
 };
 use futures::{FutureExt as _, TryStreamExt as _};
-use std::ops::Range;
+use std::{ops::Range, sync::Arc};
 
 pub(super) struct StagedData {
     pub body: VerifiedBody,
@@ -39,6 +40,8 @@ pub(super) struct StagedData {
     pub shared_data: Option<SharedData>,
     /// These leases keep new chunks from being freed until the outcome of the commit is known.
     pub leases: Vec<BlobLease>,
+    /// Keeps shared blobs readable, because they are copied if they lose their last reference before the commit.
+    pub read_pin: Option<Arc<ReadPin>>,
 }
 
 #[derive(Clone)]
@@ -55,6 +58,7 @@ impl From<StoredBody> for StagedData {
             body: stored_body.body,
             shared_data: None,
             leases: vec![stored_body.lease],
+            read_pin: None,
         }
     }
 }
@@ -120,6 +124,7 @@ impl ObjectWriter<'_> {
             return self.store(Body { stream, len: Some(len), declared_digests }).await;
         };
 
+        let read_pin = Some(Arc::new(node.index.running_reads().pin(layout.chunked_blobs())));
         let inline_data = if let Layout::Inline(blob) = layout { Some(view.inline_body(blob)?) } else { None };
         let checksum = object.checksum.clone().filter(|checksum| Some(checksum.algorithm) == algorithm);
         let mut body = VerifiedBody { len, etag: object.etag, checksum, inline_data };
@@ -136,7 +141,7 @@ impl ObjectWriter<'_> {
             body.checksum = body_digests.checksum;
         }
 
-        Ok(StagedData { body, layout, shared_data: Some(shared_data), leases: Vec::new() })
+        Ok(StagedData { body, layout, shared_data: Some(shared_data), leases: Vec::new(), read_pin })
     }
 
     /// Submits the command that references the data. If the data can no longer be shared, stores it again and submits a
@@ -147,8 +152,6 @@ impl ObjectWriter<'_> {
         build_command: impl Fn(&StagedData, BucketId) -> Command,
     ) -> Result<CommandResponse, OpError> {
         let Self { node, caller, target, .. } = self;
-        let shared_blobs = staged_data.shared_data.as_ref().map(|_| staged_data.layout.chunked_blobs());
-        let _read_pin = shared_blobs.map(|blobs| node.index.running_reads().pin(blobs));
         let build_first_command = |bucket| build_command(&staged_data, bucket);
         match target.execute(node, caller, caller.request_id, node.commit_deadline(), build_first_command).await {
             Err(OpError::Rejected(Rejection::BlobNotShareable)) => {}
@@ -168,7 +171,7 @@ impl ObjectWriter<'_> {
     /// readable for the grace period at most. After that the request fails, and the client retries.
     async fn copy_into_new_blob(self, staged_data: StagedData) -> Result<StagedData, OpError> {
         let Self { node, caller, .. } = self;
-        let StagedData { body, layout, shared_data, leases: _leases } = staged_data;
+        let StagedData { body, layout, shared_data, leases: _leases, read_pin: _read_pin } = staged_data;
         let (SharedData { manifest, origin_blob_ids, .. }, mut key) =
             shared_data.zip(self.data_key.cloned()).ok_or(Rejection::BlobNotShareable)?;
         key.encryption.origin_blob_ids = origin_blob_ids;

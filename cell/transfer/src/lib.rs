@@ -461,9 +461,7 @@ impl TransferService {
 
         let has_changes = exported_page.transfer_page.page.position != start_position;
         if has_changes {
-            let blobs = exported_page.blobs.iter().map(|blob| blob.id.into());
-            self.node.index.running_reads().pin_for_transfer(blobs, self.node.env.clock.now());
-            self.record_exported_blobs(exported_page.transfer_page.source_ids_by_origin.values().copied());
+            self.record_exported_blobs(exported_page.blobs.iter().map(|blob| blob.id.into()));
             self.encrypt_for_transit(&view, account, &mut exported_page.transfer_page.page).await?;
         }
         Ok(NextPage { exported_page, has_changes, previous_position: start_position, digests, view })

@@ -243,11 +243,12 @@ impl TransferService {
     }
 
     /// Records that these blobs were exported, so that the calling worker can still read them from this node after
-    /// their objects are deleted.
-    pub(super) fn record_exported_blobs(&self, blobs: impl IntoIterator<Item = BlobId>) {
+    /// their objects are deleted. Call this once for each page, while the view in which it was found is open.
+    pub(super) fn record_exported_blobs(&self, blobs: impl Iterator<Item = BlobId> + Clone) {
+        self.node.index.running_reads().pin_for_transfer(blobs.clone(), self.node.env.clock.now());
         if let Some(account) = self.ticket_account {
             let mut exported = self.exported_blobs.lock();
-            blobs.into_iter().for_each(|blob| exported.insert((account, blob)));
+            blobs.for_each(|blob| exported.insert((account, blob)));
         }
     }
 

@@ -33,14 +33,28 @@ impl CellAdminClient {
 
     /// Whether all of these nodes confirm that the chunks which they cannot repair belong only to deleted objects.
     pub async fn has_lost_only_deleted_objects(&self, cell_id: &CellId, nodes: &[CellNode]) -> Result<bool, CellError> {
+        self.has_lost_only(cell_id, nodes, |chunk| chunk.object.is_deleted).await
+    }
+
+    /// Like [`Self::has_lost_only_deleted_objects`], but no rewind may need the chunks either.
+    pub async fn has_lost_only_unused_chunks(&self, cell_id: &CellId, nodes: &[CellNode]) -> Result<bool, CellError> {
+        self.has_lost_only(cell_id, nodes, |chunk| chunk.is_unused).await
+    }
+
+    async fn has_lost_only(
+        &self,
+        cell_id: &CellId,
+        nodes: &[CellNode],
+        is_harmless: fn(&LostChunk) -> bool,
+    ) -> Result<bool, CellError> {
         let lost_by_node = self.get_from_all_nodes(cell_id, nodes, LOST_CHUNKS).await?;
         let unavailable_by_node = self.get_from_all_nodes(cell_id, nodes, UNAVAILABLE_CHUNKS).await?;
-        // A node's list of lost chunks may be truncated, but chunks of deleted objects are listed last. If the list
-        // contains only such chunks, no chunk of a live object was cut off.
-        let is_deleted_and_unrecoverable = |chunk: &LostChunk| chunk.object.is_deleted && chunk.object.is_unrecoverable;
-        let are_all_of_deleted_objects =
-            |chunks: Vec<LostChunk>| !chunks.is_empty() && chunks.iter().all(is_deleted_and_unrecoverable);
-        Ok(lost_by_node.into_iter().all(|(_, chunks)| chunks.is_ok_and(are_all_of_deleted_objects))
+        // A node's list of lost chunks may be truncated, but it ends with the chunks of deleted objects, of which the
+        // unused ones come last. If the list contains only such chunks, no other chunk was cut off.
+        let are_all_harmless = |chunks: Vec<LostChunk>| {
+            !chunks.is_empty() && chunks.iter().all(|chunk| is_harmless(chunk) && chunk.object.is_unrecoverable)
+        };
+        Ok(lost_by_node.into_iter().all(|(_, chunks)| chunks.is_ok_and(are_all_harmless))
             && unavailable_by_node.into_iter().all(|(_, chunks)| chunks.is_ok_and(|chunks| chunks.is_empty())))
     }
 

@@ -312,7 +312,8 @@ impl Replica {
     }
 
     /// Frees some of the disk space of deleted large values, if such values take more than `bytes_min`. It rewrites
-    /// their keys and up to a tenth of the values, so call it only when space is short.
+    /// their keys and up to a tenth of the values, so call it only when space is short. Does nothing if the state is
+    /// damaged, because a compaction that reads the damage stops the replica before it can be repaired.
     ///
     /// # Errors
     /// Fails if a file cannot be written, or if the replica has stopped.
@@ -321,6 +322,10 @@ impl Replica {
         bytes_min: u64,
         tasks: &bulkhead_service::env::Tasks,
     ) -> Result<(), crate::StoreError> {
+        if self.damage_reason().is_some() {
+            return Ok(());
+        }
+
         let store_error = |error: &dyn std::error::Error| crate::StoreError::Store(error.to_string());
         let store = Arc::clone(&self.inner.store);
         let reclaim = tasks.run_blocking_work(move || store.database().reclaim_large_values(bytes_min));

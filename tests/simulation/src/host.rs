@@ -604,7 +604,6 @@ impl BootConfig {
         bulkhead_cell_jobs::coding::start(&cx, node, raw_space_budget, blueprint.capacity.bytes_per_second, &runner);
 
         let scrub_file = self.dir.join(SCRUB_FILE);
-        let purge_requests = PurgeRequests::default();
         let capacity = blueprint.capacity.clone();
         MaintenanceJobs {
             cx,
@@ -613,9 +612,10 @@ impl BootConfig {
             scrub_period: SCRUB_PERIOD,
             legacy_scrub_file: scrub_file,
             census_interval: CENSUS_INTERVAL,
-            purge_requests,
+            purge_requests: PurgeRequests::default(),
             capacity,
             raw_space_budget,
+            spool: node_context.spool.clone(),
         }
         .start(&runner);
 

@@ -50,6 +50,16 @@ impl LocalStore {
         })
     }
 
+    /// Returns the bytes that uploads must leave free on the disk with the index.
+    pub fn index_disk_reserve_bytes(&self) -> u64 {
+        self.first_disk().config.reserve_bytes()
+    }
+
+    /// Whether the disk with the index is part of [`Self::space_for_chunks`].
+    pub fn does_index_disk_accept_chunks(&self) -> bool {
+        self.first_disk().accepts_writes()
+    }
+
     /// Returns the free bytes beyond the reserve on the disk with the index, and the size of that disk.
     pub fn index_disk_free_and_total_bytes(&self) -> (Option<i64>, Option<u64>) {
         let disk = self.first_disk();

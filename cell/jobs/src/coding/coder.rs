@@ -262,6 +262,7 @@ impl ErasureCodingJob {
     async fn code_chunk(&self, chunk: ChunkId) -> Result<(), StopReason> {
         let JobContext { index, chunks, settings, env, grace_period, .. } = &self.cx;
         let pace = settings.selected_option(&ERASURE_CODING_PACE, None, None);
+        let _read_pin = index.running_reads().pin([chunk.blob.into()]);
         let state = BlobLiveness::new(index.local_view(), *grace_period).and_then(|blob_liveness| {
             Ok((repair_need(&blob_liveness, chunk)?, blob_liveness.coded_blob(chunk.blob.into())?))
         });

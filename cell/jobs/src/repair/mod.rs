@@ -67,6 +67,8 @@ impl Job for Repair {
             return Ok(REPAIR_INTERVAL);
         }
 
+        // Without the pin, the chunks of an object that is overwritten during the round could be freed and look lost.
+        let _read_pin = self.cx.index.running_reads().pin(queued_copies.iter().map(|copy| copy.chunk_id.blob.into()));
         let missing = self.filter_needed(queued_copies).await?;
         let JobContext { chunks, stats, env, .. } = &self.cx;
         let rate_limit = |class| self.rate_limit(class);

@@ -21,6 +21,7 @@ use bulkhead_cell_limits::{
         INDEX_COMPACTION_PAUSE_FACTOR, INDEX_COMPACTION_PAUSE_MIN, RECLAIM_TIME, SHORT_SPACE_INTERVAL, SPACE_INTERVAL,
     },
 };
+use bulkhead_cell_ops::spool::Spool;
 use bulkhead_model::{Timestamp, blueprint::Capacity, raw_space::RawSpaceBudget};
 use bulkhead_raft_store::StoreError;
 use garbage_survey::GarbageSurvey;
@@ -83,6 +84,7 @@ pub struct SpaceController {
     cx: JobContext,
     capacity_bytes: u64,
     raw_space_budget: Option<RawSpaceBudget>,
+    spool: Spool,
     exchange: Arc<ReportExchange>,
     survey: GarbageSurvey,
     /// The index's time in the previous step.
@@ -93,13 +95,14 @@ pub struct SpaceController {
 }
 
 impl SpaceController {
-    pub fn new(cx: JobContext, capacity: &Capacity, raw_space_budget: Option<RawSpaceBudget>) -> Self {
+    pub fn new(cx: JobContext, capacity: &Capacity, raw_space_budget: Option<RawSpaceBudget>, spool: Spool) -> Self {
         let exchange = Arc::<ReportExchange>::default();
         cx.index.replica().add_peer_status_exchange(exchange.clone());
         Self {
             cx,
             capacity_bytes: capacity.bytes,
             raw_space_budget,
+            spool,
             exchange,
             survey: GarbageSurvey::default(),
             index_time: Timestamp::default(),
@@ -229,6 +232,11 @@ impl Job for SpaceController {
         self.observation = Observation {
             disks: chunks.local_store().space_for_chunks().filter(|_| status.is_ready),
             index_disk_free_bytes: chunks.local_store().index_disk_free_and_total_bytes().0,
+            spooled_bytes: if chunks.local_store().does_index_disk_accept_chunks() {
+                self.spool.used_bytes()
+            } else {
+                0
+            },
             are_dead_bytes_known: stats.snapshot().census.ended_at.is_some(),
             nodes_per_az: members.len().div_ceil(az_count.max(1)) as u64,
             capacity_bytes: self.capacity_bytes,

@@ -23,6 +23,8 @@ pub struct Observation {
     pub disks: Option<DiskSpace>,
     /// The free bytes beyond the reserve on the disk with the index.
     pub index_disk_free_bytes: Option<i64>,
+    /// The space on the disks for chunks that unfinished uploads take temporarily.
+    pub spooled_bytes: u64,
     /// After a start, dead chunks count as used until the first census has ended.
     pub are_dead_bytes_known: bool,
     pub nodes_per_az: u64,
@@ -77,7 +79,7 @@ pub fn decide(observation: &Observation) -> Decision {
     let nodes = observation.nodes_per_az.max(1);
     let used_bytes = disks.used_bytes.max((stored_bytes + history_bytes) / nodes);
     let margin = margin(DiskSpace { used_bytes, ..disks }, observation.written_bytes_per_second / nodes);
-    let reclaimable_bytes = signed(disks.dead_bytes + garbage_bytes / nodes);
+    let reclaimable_bytes = signed(disks.dead_bytes + observation.spooled_bytes + garbage_bytes / nodes);
     let node_history_bytes = signed(history_bytes / nodes);
 
     // The index's disk needs only its reserve, because chunks go to the node's other disks when it fills up.

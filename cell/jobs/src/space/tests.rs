@@ -52,6 +52,12 @@ fn garbage_and_dead_space_are_given_up_before_history() {
 }
 
 #[test]
+fn no_history_is_dropped_for_spooled_bytes() {
+    let dropped_with = |spooled_bytes| dropped_history(Observation { spooled_bytes, ..node(400, 0, 0, 1_000) });
+    assert_eq!([0, 150, 200].map(dropped_with), [200, 50, 0]);
+}
+
+#[test]
 fn dropped_history_is_not_dropped_again_while_it_is_reclaimed() {
     let stages = [node(400, 0, 0, 1_000), node(400, 0, 200, 800), node(400, 200, 0, 800), node(600, 0, 0, 800)];
     assert_eq!(stages.map(|stage| request(stage).history_bytes_max), [800; 4]);

@@ -8,6 +8,8 @@
 use super::{Piece, pack};
 use crate::{OpError, blob_io::AccountBlobStore};
 use bulkhead_cell_index::{
+    bookkeeping::BlobState,
+    keys,
     manifest::{Run, SourceBlob},
     sharing,
 };
@@ -109,7 +111,10 @@ impl<'b> PieceMatcher<'b> {
             if uncached_packs.len() < TABLE_READS_PER_BATCH_MAX
                 && !uncached_packs.contains(&pack)
                 && self.cached_tables.iter().all(|table| table.pack != pack)
+                // The replaced object was found in an earlier view, so its packs may have been released since.
+                && matches!(keys::blobs::row(pack.segment.blob).get(view.reader())?, Some(BlobState::Referenced { .. }))
             {
+                self.blob_store.read_pin.add(pack.segment.blob);
                 uncached_packs.push(pack);
             }
         }

@@ -42,7 +42,7 @@ use futures::{
 };
 use matcher::PieceMatcher;
 use pack::PackWriter;
-use std::{collections::BTreeMap, pin::pin};
+use std::{collections::BTreeMap, pin::pin, sync::Arc};
 
 /// Derives an account's fingerprint key from its account key.
 pub fn fingerprint_key(account_key: &Secret) -> FingerprintKey {
@@ -172,6 +172,7 @@ pub(super) fn store(
                 references: BlobReferences { new_blobs, source_bucket: None },
             }),
             leases,
+            read_pin: Some(Arc::clone(&blob_store.read_pin)),
         })
     })
 }

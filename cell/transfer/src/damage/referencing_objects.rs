@@ -2,6 +2,9 @@
 //!
 //! The index records only which buckets reference a blob, so those buckets are scanned, a few batches of rows per call.
 //! The result decides how a loss is reported. Repair does not depend on it.
+//!
+//! Rows can move behind the scan between two calls, so the scan only suggests rows. A chunk is unneeded if, in one
+//! view, rows that do not use it account for all references to its blob.
 
 use bulkhead_cell_chunks::ChunkId;
 use bulkhead_cell_index::{
@@ -10,10 +13,11 @@ use bulkhead_cell_index::{
     format,
     keys::{self, parts, uploads},
     manifest::{self, Run},
-    record::{BucketId, Object, Part},
+    record::{BlobId, BucketId, Object, Part},
 };
 use bulkhead_cell_limits::moves::{
     AFFECTED_OBJECT_PAGES_PER_CALL, AFFECTED_OBJECTS_LISTED, LISTED_LOST_CHUNKS_MAX, PAGE_BYTES_MAX, PAGE_ROWS_MAX,
+    UNAFFECTED_ROW_BYTES_MAX,
 };
 use bulkhead_cell_ops::{range::chunk_id, version_id};
 use bulkhead_raft_store::{StateReader, StoreError};
@@ -34,8 +38,8 @@ pub struct ReferencingObject {
 }
 
 type ObjectsByChunk = BTreeMap<ChunkId, BTreeSet<ReferencingObject>>;
-/// For each chunk, the number of references to its blob from each bucket.
-type RefCountsByChunk = BTreeMap<ChunkId, BTreeMap<BucketId, u64>>;
+/// The column family and key of a row.
+type RowKey = (u8, Bytes);
 
 /// What is known about the use of a lost chunk.
 #[derive(Debug, PartialEq, Eq)]
@@ -43,8 +47,7 @@ pub enum ChunkUse {
     /// The objects found so far that contain bytes of the chunk. If there is none yet, one object that references other
     /// chunks of the same blob.
     Objects(BTreeSet<ReferencingObject>),
-    /// A complete scan found only objects that use other chunks of the blob, and the blob's reference counts have not
-    /// changed since that scan began.
+    /// All objects that reference the blob use only its other chunks.
     Unneeded,
 }
 
@@ -56,15 +59,15 @@ pub struct ReferencingObjectSearch(Mutex<ScanState>);
 struct ScanState {
     /// The id of the bucket to scan, and the column family and key of the last row that was read in it. If the bucket
     /// was deleted, the scan continues with the next bucket.
-    position: (u64, Option<(u8, Bytes)>),
+    position: (u64, Option<RowKey>),
     current_results: ObjectsByChunk,
     /// The result of the last complete scan.
     previous_results: ObjectsByChunk,
-    /// The chunks that were searched for, with unchanged reference counts, ever since the current scan began. For any
-    /// other chunk, the scan may have missed an object.
-    covered_by_current: RefCountsByChunk,
-    /// The same, since the last complete scan began.
-    covered_by_previous: RefCountsByChunk,
+    /// The rows of unaffected objects that the current scan has found, and their size.
+    current_rows: BTreeSet<RowKey>,
+    current_row_bytes: usize,
+    /// The same rows of the last complete scan.
+    previous_rows: BTreeSet<RowKey>,
 }
 
 impl ReferencingObjectSearch {
@@ -78,19 +81,19 @@ impl ReferencingObjectSearch {
         lost_chunks: &BTreeSet<ChunkId>,
     ) -> Result<BTreeMap<ChunkId, ChunkUse>, StoreError> {
         let mut buckets = BTreeMap::new();
-        let mut ref_counts = RefCountsByChunk::new();
+        let mut ref_counts = BTreeMap::new();
         for chunk in lost_chunks {
             let Some(shared_blob) = keys::sharing::shared_blob(chunk.blob.into()).get(view)? else { continue };
             for &bucket in shared_blob.ref_counts_by_bucket.keys() {
                 buckets.extend(keys::buckets::state(bucket).get(view)?.map(|state| (bucket.0, state.name)));
             }
-            ref_counts.insert(*chunk, shared_blob.ref_counts_by_bucket);
+            ref_counts.insert(*chunk, shared_blob.ref_counts_by_bucket.values().sum::<u64>());
         }
 
         let mut state = self.0.lock();
         state.current_results.retain(|chunk, _| lost_chunks.contains(chunk));
-        state.update_coverage(ref_counts);
         state.scan(view, &buckets, lost_chunks)?;
+        let unaffected_counts = state.count_unaffected_references(view, lost_chunks)?;
 
         let mut objects_by_chunk = state.previous_results.clone();
         for (chunk, objects) in &state.current_results {
@@ -98,7 +101,7 @@ impl ReferencingObjectSearch {
         }
 
         let to_use = |(chunk, mut objects): (ChunkId, BTreeSet<ReferencingObject>)| {
-            if state.covered_by_previous.contains_key(&chunk) && objects.iter().all(|object| object.is_unaffected) {
+            if unaffected_counts.get(&chunk).is_some_and(|count| ref_counts.get(&chunk) == Some(count)) {
                 return (chunk, ChunkUse::Unneeded);
             }
 
@@ -112,13 +115,24 @@ impl ReferencingObjectSearch {
 }
 
 impl ScanState {
-    fn update_coverage(&mut self, ref_counts: RefCountsByChunk) {
-        for covered in [&mut self.covered_by_current, &mut self.covered_by_previous] {
-            covered.retain(|chunk, earlier_counts| ref_counts.get(chunk) == Some(&*earlier_counts));
+    /// Reads the remembered rows again. Returns, for each chunk, the references to its blob from those that do not use
+    /// the chunk.
+    fn count_unaffected_references(
+        &self,
+        view: &dyn StateReader,
+        lost_chunks: &BTreeSet<ChunkId>,
+    ) -> Result<BTreeMap<ChunkId, u64>, StoreError> {
+        let mut counts = BTreeMap::new();
+        for (family_index, key) in self.current_rows.union(&self.previous_rows) {
+            let value = view.get(keys::family_by_index(*family_index)?, key)?;
+            let row = RowChange { family_index: *family_index, key: key.clone(), value };
+            let Some(referrer) = Referrer::decode(&row, lost_chunks)? else { continue };
+            for (chunk, _) in referrer.is_unaffected_by_chunk.iter().filter(|(_, is_unaffected)| **is_unaffected) {
+                let references = referrer.blobs.iter().filter(|blob| **blob == BlobId::from(chunk.blob));
+                *counts.entry(*chunk).or_default() += references.count() as u64;
+            }
         }
-        if self.position == (0, None) {
-            self.covered_by_current = ref_counts;
-        }
+        Ok(counts)
     }
 
     fn scan(
@@ -131,7 +145,8 @@ impl ScanState {
             let (from_bucket_id, after) = std::mem::take(&mut self.position);
             let Some((&id, name)) = buckets.range(from_bucket_id..).next() else {
                 self.previous_results = std::mem::take(&mut self.current_results);
-                self.covered_by_previous = std::mem::take(&mut self.covered_by_current);
+                self.previous_rows = std::mem::take(&mut self.current_rows);
+                self.current_row_bytes = 0;
                 break;
             };
 
@@ -153,20 +168,61 @@ impl ScanState {
         row: &RowChange,
         lost_chunks: &BTreeSet<ChunkId>,
     ) -> Result<(), StoreError> {
-        let (family, Some(value)) = (keys::family_by_index(row.family_index)?, &row.value) else { return Ok(()) };
-        let (key, version, runs) = if family == parts::FAMILY {
+        let Some(Referrer { key, version_id, is_unaffected_by_chunk, .. }) = Referrer::decode(row, lost_chunks)? else {
+            return Ok(());
+        };
+        if self.current_row_bytes < UNAFFECTED_ROW_BYTES_MAX
+            && is_unaffected_by_chunk.values().any(|is_unaffected| *is_unaffected)
+            && self.current_rows.insert((row.family_index, row.key.clone()))
+        {
+            self.current_row_bytes += row.key.len() + row.value.as_ref().map_or(0, Bytes::len);
+        }
+
+        for (chunk, is_unaffected) in is_unaffected_by_chunk {
+            let objects = self.current_results.entry(chunk).or_default();
+            objects.insert(ReferencingObject {
+                is_unaffected,
+                bucket: bucket.to_owned(),
+                key: key.clone(),
+                version_id: version_id.clone(),
+            });
+            if objects.len() > AFFECTED_OBJECTS_LISTED / lost_chunks.len().min(LISTED_LOST_CHUNKS_MAX) {
+                objects.pop_last();
+            }
+        }
+
+        Ok(())
+    }
+}
+
+/// The row of a version or part.
+struct Referrer {
+    key: String,
+    version_id: Option<String>,
+    /// One entry for each counted reference.
+    blobs: Vec<BlobId>,
+    /// Has an entry for each lost chunk of these blobs.
+    is_unaffected_by_chunk: BTreeMap<ChunkId, bool>,
+}
+
+impl Referrer {
+    fn decode(row: &RowChange, lost_chunks: &BTreeSet<ChunkId>) -> Result<Option<Self>, StoreError> {
+        let (family, Some(value)) = (keys::family_by_index(row.family_index)?, &row.value) else { return Ok(None) };
+        let (key, version_id, blobs, runs) = if family == parts::FAMILY {
             let Part { len, segments, manifest, origin_blob_ids, .. } = format::decode(value)?;
             let runs = manifest::runs(&segments, manifest.as_deref(), &origin_blob_ids, 0..len);
-            (uploads::parse_key(parts::upload_key(&row.key))?.0, None, runs)
+            let blobs = segments.iter().map(|segment| segment.blob).collect();
+            (uploads::parse_key(parts::upload_key(&row.key))?.0, None, blobs, runs)
         } else if account_scan::is_object_row(family, &row.key)? {
             let object: Object = format::decode(value)?;
             (
                 keys::parse_version_row(family, &row.key)?.1,
-                Some(object.version().client_version_id()),
+                Some(version_id::format(object.version().client_version_id())),
+                object.layout.chunked_blobs().collect(),
                 object.runs(0..object.len),
             )
         } else {
-            return Ok(());
+            return Ok(None);
         };
 
         let mut is_unaffected_by_chunk = BTreeMap::new();
@@ -178,22 +234,7 @@ impl ScanState {
                 *is_unaffected_by_chunk.entry(*chunk).or_insert(true) &= offset + len <= start || end <= offset;
             }
         }
-
-        for (chunk, is_unaffected) in is_unaffected_by_chunk {
-            let objects = self.current_results.entry(chunk).or_default();
-            let version_id = version.map(version_id::format);
-            objects.insert(ReferencingObject {
-                is_unaffected,
-                bucket: bucket.to_owned(),
-                key: key.clone(),
-                version_id,
-            });
-            if objects.len() > AFFECTED_OBJECTS_LISTED / lost_chunks.len().min(LISTED_LOST_CHUNKS_MAX) {
-                objects.pop_last();
-            }
-        }
-
-        Ok(())
+        Ok(Some(Self { key, version_id, blobs, is_unaffected_by_chunk }))
     }
 }
 
@@ -263,6 +304,16 @@ mod tests {
             ]);
         }
 
+        fn move_part(&mut self, key: &str, bucket: BucketId, (new_bucket, new_key): (BucketId, &str)) {
+            let from = parts::row(bucket, key, upload_id(1), 1);
+            let to = parts::row(new_bucket, new_key, upload_id(1), 1);
+            let part = from.get(&self.index.store).expect("readable").expect("the part exists");
+            self.index.store.write(vec![
+                Mutation::Delete { family: from.family, key: from.key },
+                Mutation::Put { family: to.family, key: to.key, value: format::encode(&part) },
+            ]);
+        }
+
         /// Continues the search for these lost chunks. Returns the listed keys of each, or `None` if it is unneeded.
         fn advance(&self, chunk_indexes: &[u32]) -> Vec<Option<Vec<String>>> {
             let lost_chunks = chunk_indexes.iter().map(|index| chunk_id(self.blob, *index)).collect();
@@ -279,7 +330,7 @@ mod tests {
     }
 
     #[test]
-    fn chunk_is_unneeded_only_after_a_scan_that_searched_for_it_from_start_to_end() {
+    fn chunk_is_unneeded_only_after_all_references_were_found() {
         let mut fixture = Fixture::new();
         fixture.add_part(fixture.buckets[0], "needs-2", 2);
         assert_eq!(fixture.advance(&[1]), [listed("needs-2")], "the scan is incomplete");
@@ -296,6 +347,21 @@ mod tests {
 
         fixture.advance(&[1]);
         fixture.add_part(fixture.buckets[0], "needs-1", 1);
+        assert_eq!(fixture.advance(&[1]), [listed("other")]);
+        assert_eq!(fixture.advance(&[1]), [listed("needs-1")]);
+    }
+
+    #[test]
+    fn row_that_moves_behind_the_scan_keeps_the_chunk_reported() {
+        let mut fixture = Fixture::new();
+        let first_bucket = fixture.buckets[0];
+        let last_bucket = fixture.buckets[AFFECTED_OBJECT_PAGES_PER_CALL];
+        fixture.add_part(last_bucket, "needs-1", 1);
+        fixture.advance(&[1]);
+
+        // Swap two rows, so that the scan misses one and sees the other twice. No reference count changes.
+        fixture.move_part("needs-1", last_bucket, (first_bucket, "needs-1"));
+        fixture.move_part("other", first_bucket, (last_bucket, "seen-twice"));
         assert_eq!(fixture.advance(&[1]), [listed("other")]);
         assert_eq!(fixture.advance(&[1]), [listed("needs-1")]);
     }

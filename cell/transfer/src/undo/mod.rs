@@ -10,7 +10,7 @@ use super::{
 use bulkhead_cell_index::{
     command::Command,
     format, keys,
-    record::{Layout, Object},
+    record::Object,
     undo::{
         UndoCommand,
         transfer::{UndoLogPosition, UndoLogTransfer},
@@ -65,24 +65,25 @@ impl TransferService {
             })
         };
 
-        let mut exported_page = read_page().await?.0;
+        let (mut exported_page, mut view) = read_page().await?;
         if exported_page.must_advance_time {
             self.execute(undo_transfer_command(account, UndoLogTransfer::AdvanceTime)).await?;
-            exported_page = read_page().await?.0;
+            (exported_page, view) = read_page().await?;
         }
 
         let next_position =
             exported_page.transfer_page.as_ref().map(|transfer_page| transfer_page.page.to.clone()).or(from);
+        let mut blobs = Vec::new();
         for object in exported_page
             .transfer_page
             .iter()
             .flat_map(|transfer_page| &transfer_page.page.records)
             .filter_map(|record| record.object())
         {
-            if let Layout::Segments(segments) = format::decode::<Object>(object)?.layout {
-                self.record_exported_blobs(segments.iter().map(|segment| segment.blob));
-            }
+            blobs.extend(format::decode::<Object>(object)?.layout.chunked_blobs());
         }
+        self.record_exported_blobs(blobs.into_iter());
+        drop(view);
 
         let page = exported_page
             .transfer_page

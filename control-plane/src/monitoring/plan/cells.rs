@@ -45,7 +45,7 @@ pub async fn observe(cx: &Context, id: &CellId, record: &Cell, round: usize) {
             let mut affected_nodes = record.nodes.clone();
             affected_nodes
                 .retain(|node| report.nodes.iter().any(|entry| entry.node == node.node && entry.has_lost_chunks()));
-            let confirmation = cx.cell_admin.has_lost_only_deleted_objects(id, &affected_nodes).await;
+            let confirmation = cx.cell_admin.has_lost_only_unused_chunks(id, &affected_nodes).await;
             report.has_lost_only_unused_chunks = confirmation.unwrap_or(false);
         }
     }
