@@ -32,8 +32,9 @@ pub const PARTS_COMPLETED_PER_UNIT: u64 = 4;
 pub const STEPS_PER_UNIT: u64 = 100_000;
 /// The steps of parsing one byte of a document.
 pub const STEPS_PER_DOCUMENT_BYTE: u64 = 10;
-/// The steps for each byte of a new bucket policy, which every replica compares with the previous policy.
-pub const STEPS_PER_NEW_POLICY_BYTE: u64 = 500;
+/// The steps for each pair of bytes in a bucket's new and previous policies. Every replica compares each statement of
+/// one with each of the other.
+pub const STEPS_PER_POLICY_BYTE_PAIR: u64 = 2;
 /// The steps of reading and testing a lifecycle rule, a CORS rule, or one tag, origin or header in such a rule.
 pub const STEPS_PER_RULE_ITEM: u64 = 100;
 /// The steps of comparing one requested header with one that a CORS rule allows.

@@ -184,10 +184,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn costliest_accepted_policies_take_at_most_a_million_steps() {
+    fn costliest_accepted_policies_take_a_bounded_number_of_steps() {
         for case in cases() {
             let steps = with_largest_policies(&case, Request::decide);
-            assert!((POLICY_STEPS_MAX / 4..=1_000_000).contains(&steps), "{}: {steps}", case.0);
+            assert!((POLICY_STEPS_MAX / 4..=650_000).contains(&steps), "{}: {steps}", case.0);
         }
     }
 

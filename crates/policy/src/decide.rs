@@ -124,13 +124,8 @@ fn decide_for_one_tag_set(request: &Evaluation<'_>, policies: Policies<'_>) -> D
         return Decision { allowed: false, reason: DecisionReason::Statement(statement_ref) };
     }
 
-    if is_blocked_by_session(request, policies) {
-        let is_denied =
-            policies.session.is_some_and(|session| find_statement(request, None, session, Effect::Deny).is_some());
-        return make_decision(
-            None,
-            if is_denied { DecisionReason::DeniedBySession } else { DecisionReason::NotAllowedBySession },
-        );
+    if let Some(reason) = session_rejection(request, policies) {
+        return Decision { allowed: false, reason };
     }
 
     let resource_grant =
@@ -200,7 +195,7 @@ fn may_assume_for_one_tag_set(request: &Evaluation<'_>, policies: Policies<'_>) 
         |effect| policies.identity.iter().any(|policy| find_statement(request, None, policy, effect).is_some());
     let is_denied =
         identity_policy_matches(Effect::Deny) || find_statement(request, None, trust_policy, Effect::Deny).is_some();
-    if is_denied || is_blocked_by_session(request, policies) {
+    if is_denied || session_rejection(request, policies).is_some() {
         return false;
     }
 
@@ -212,12 +207,16 @@ fn may_assume_for_one_tag_set(request: &Evaluation<'_>, policies: Policies<'_>) 
     }
 }
 
-/// Whether the caller's session policy rejects the request. Returns false if there is no session policy.
-fn is_blocked_by_session(request: &Evaluation<'_>, policies: Policies<'_>) -> bool {
-    let Some(session) = policies.session else { return false };
+/// Why the caller's session policy rejects the request. `None` if it does not, or if there is no session policy.
+fn session_rejection(request: &Evaluation<'_>, policies: Policies<'_>) -> Option<DecisionReason> {
+    let session = policies.session?;
     let session_policy_matches = |effect| find_statement(request, None, session, effect).is_some();
-    session_policy_matches(Effect::Deny)
-        || !(session_policy_matches(Effect::Allow) || grants_to_session(request, policies.resource))
+    if session_policy_matches(Effect::Deny) {
+        return Some(DecisionReason::DeniedBySession);
+    }
+
+    let is_allowed = session_policy_matches(Effect::Allow) || grants_to_session(request, policies.resource);
+    (!is_allowed).then_some(DecisionReason::NotAllowedBySession)
 }
 
 /// Whether the policy of a resource in the caller's own account explicitly grants the request to this session.

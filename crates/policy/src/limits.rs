@@ -1,10 +1,10 @@
 //! The bound on the work that policies cause, and the weights with which that work is counted.
 //!
-//! A step is about a nanosecond of CPU time. `make policy-cost` prints both for the most expensive policies.
+//! A step is up to about 1.5 ns of CPU time. `make policy-cost` prints both for the most expensive policies.
 
 /// The steps that a new policy may need for one decision, and also all policies of a user or a role together. A
 /// decision involves the policies of an identity, of a session and of a resource.
-pub const POLICY_STEPS_MAX: u64 = 200_000;
+pub const POLICY_STEPS_MAX: u64 = 150_000;
 /// The steps of a policy that only locks out its holder, or revokes the holder's sessions.
 pub(crate) const LOCKOUT_STEPS_MAX: u64 = 256;
 

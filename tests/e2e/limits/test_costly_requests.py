@@ -17,7 +17,7 @@ LONG_KEY = "a" * 1024
 
 
 def near_misses(bucket, count, **more):
-    """A policy whose patterns almost match LONG_KEY. Each takes about 5,000 steps, and 200,000 are allowed."""
+    """A policy whose patterns almost match LONG_KEY. Each takes about 5,000 steps, and 150,000 are allowed."""
     resources = [f"arn:aws:s3:::{bucket}/*{'a' * 400}?{n}*" for n in range(count)]
     return policy(deny(["s3:GetObject", "s3:DeleteObject"], resources, **more))
 
@@ -46,15 +46,15 @@ def test_bucket_policy_is_limited_and_charged_for_each_key(account):
         return charged_units(account) - before
 
     plain_units = units_of_deletion()
-    s3.put_bucket_policy(**at, Policy=near_misses("costly", 35, Principal="*"))
+    s3.put_bucket_policy(**at, Policy=near_misses("costly", 27, Principal="*"))
     assert error(s3.get_object, **at, Key=LONG_KEY * 2) == "KeyTooLongError"
-    assert units_of_deletion() >= plain_units + 300
+    assert units_of_deletion() >= plain_units + 200
 
 
 @one_cell
 def test_policies_of_a_user_are_limited_together(account):
     iam = account.client("iam")
-    half = near_misses("any", 22)
+    half = near_misses("any", 21)
     first, second = (iam.create_policy(PolicyName=name, PolicyDocument=half)["Policy"]["Arn"] for name in "ab")
     small = iam.create_policy(PolicyName="small", PolicyDocument=policy(allow("s3:*")))["Policy"]["Arn"]
     iam.create_user(UserName="ann")
@@ -76,6 +76,7 @@ def test_policies_of_a_user_are_limited_together(account):
     iam.add_user_to_group(GroupName="costly", UserName="anna")
 
 
+@pytest.mark.release
 @one_cell
 def test_listing_of_the_past_skips_newer_keys_in_stages(account):
     s3 = account.s3
