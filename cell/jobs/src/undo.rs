@@ -12,7 +12,7 @@ use bulkhead_cell_index::{
 };
 use bulkhead_cell_limits::{
     COMMIT_TIMEOUT,
-    space::{RECLAIM_TIME, SHORT_SPACE_INTERVAL},
+    space::RECLAIM_TIME,
     undo::{
         EXPIRY_COMMANDS_MAX, PUTS_PER_EXPIRY_COMMAND, RECORDS_EXPIRED_PER_COMMAND, UNDO_POLL_INTERVAL,
         UNDO_SCAN_INTERVAL,
@@ -90,7 +90,7 @@ impl Job for UndoLogMaintenance {
         }
 
         let policy = stats.space.policy();
-        let pause = if policy.is_space_short() { SHORT_SPACE_INTERVAL } else { UNDO_POLL_INTERVAL };
+        let pause = policy.pause(UNDO_POLL_INTERVAL);
         let limit = self.size_limit(&policy, cell_state.usage.objects);
         let excess = self.undo_logs_size.excess_over(limit);
         let is_scan_due = env.clock.now() >= self.next_scan_at;

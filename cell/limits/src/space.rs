@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-/// The pause between two decisions, and the shorter one while space is short. The garbage and compaction jobs then use
+/// The pause between two decisions, and the shorter one while space is short. The jobs that reclaim space then use
 /// the shorter pause too.
 pub const SPACE_INTERVAL: Duration = Duration::from_secs(1);
 pub const SHORT_SPACE_INTERVAL: Duration = Duration::from_millis(500);

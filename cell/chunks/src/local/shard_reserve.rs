@@ -49,8 +49,11 @@ impl DiskSet {
     fn bytes_to_free_by_disk(&self) -> Vec<(Arc<DiskStore>, u64)> {
         let Some(required_bytes) = self.free_bytes_for_full_copies() else { return Vec::new() };
         let disks = self.disks.load();
-        let shortfall =
-            |disk: &DiskStore| disk.free_bytes().map_or(0, |free_bytes| required_bytes.saturating_sub(free_bytes));
+        // Spare extents count as free, because full copies reuse them.
+        let shortfall = |disk: &DiskStore| {
+            let spare_bytes = disk.components.spare_extents.bytes();
+            disk.free_bytes().map_or(0, |free_bytes| required_bytes.saturating_sub(free_bytes + spare_bytes))
+        };
         disks.iter().filter(|disk| disk.accepts_writes()).map(|disk| (Arc::clone(disk), shortfall(disk))).collect()
     }
 }

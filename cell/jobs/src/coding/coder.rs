@@ -88,9 +88,13 @@ impl Job for ErasureCodingJob {
             return Ok(Duration::ZERO);
         }
 
-        outcome.map(
-            |()| if self.waiting_queue_scan.next_position.is_some() { Duration::ZERO } else { CODING_SCAN_INTERVAL },
-        )
+        outcome.map(|()| {
+            if self.waiting_queue_scan.next_position.is_some() {
+                Duration::ZERO
+            } else {
+                self.cx.stats.space.policy().pause(CODING_SCAN_INTERVAL)
+            }
+        })
     }
 
     fn progress(&self) -> JobProgress {

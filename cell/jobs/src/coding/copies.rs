@@ -48,7 +48,7 @@ impl Job for FullCopyReclaimer {
             self.blobs_missing_shards = 0;
         }
 
-        Ok(if has_more { Duration::ZERO } else { CODING_SCAN_INTERVAL })
+        Ok(if has_more { Duration::ZERO } else { self.cx.stats.space.policy().pause(CODING_SCAN_INTERVAL) })
     }
 
     fn progress(&self) -> JobProgress {

@@ -55,6 +55,11 @@ impl SpacePolicy {
     pub fn is_space_short(&self) -> bool {
         self.decision.is_some_and(|decision| decision.is_space_short)
     }
+
+    /// Returns the pause of a job that reclaims space.
+    pub fn pause(&self, usual_pause: Duration) -> Duration {
+        if self.is_space_short() { SHORT_SPACE_INTERVAL } else { usual_pause }
+    }
 }
 
 /// What the controller shares with the other jobs.

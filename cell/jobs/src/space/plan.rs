@@ -158,7 +158,8 @@ pub fn majority_request(requests: &[Option<SpaceRequest>]) -> Option<SpaceReques
 
 /// Returns the pace of a node that receives `node_rate` of the `cell_rate` bytes per second that tenants upload.
 pub fn upload_pace(request: Option<SpaceRequest>, node_rate: u64, cell_rate: u64, node_count: u64) -> UploadPace {
-    let Some(request) = request else { return UploadPace::default() };
+    // Without a majority of reports, as just after a start, it is not known that the live data does not fit.
+    let Some(request) = request else { return UploadPace { bytes_per_second: None, waits_for_space: true } };
     let allowed_rate = Some(request.upload_bytes_per_second_max).filter(|rate| *rate < u64::MAX);
     let node_share = |rate: u64| {
         let share = u128::from(rate) * u128::from(node_rate.min(cell_rate)) / u128::from(cell_rate.max(1));

@@ -96,7 +96,7 @@ fn uploads_are_slowed_only_while_space_can_be_reclaimed() {
     let request = Some(request(node(400, 0, 0, 1_000)));
     let node_rates = [0, 30, 60].map(|node_rate| upload_pace(request, node_rate, 60, 4).bytes_per_second);
     assert_eq!(node_rates, [Some(25), Some(50), Some(100)]);
-    assert!(!upload_pace(None, 0, 0, 3).waits_for_space);
+    assert!(upload_pace(None, 0, 0, 3).waits_for_space);
 }
 
 #[test]
