@@ -4,7 +4,9 @@
 use super::admission::{AdmissionError, AdmissionGate, AdmissionPermit, AdmissionRequest};
 use super::cost::Cost;
 use super::queue::Priority;
-use bulkhead_cell_limits::{EARLY_STAGE_UNITS_MAX, RELEASE_UNITS_AFTER, STAGE_WAIT_MAX, STEPS_PER_UNIT};
+use bulkhead_cell_limits::{
+    EARLY_STAGE_PERIOD, EARLY_STAGE_UNITS_MAX, RELEASE_UNITS_AFTER, STAGE_WAIT_MAX, STEPS_PER_UNIT,
+};
 use parking_lot::Mutex;
 use std::{
     pin::pin,
@@ -19,6 +21,7 @@ use tokio::time::{Instant, timeout};
 pub struct AdmittedRequest {
     gate: AdmissionGate,
     request: AdmissionRequest,
+    admitted_at: Instant,
     /// The total units of all stages so far.
     total_stage_units: AtomicU64,
     /// The total of [`Self::charge_steps`].
@@ -44,6 +47,7 @@ impl AdmittedRequest {
         Ok(Arc::new(Self {
             gate: gate.clone(),
             request,
+            admitted_at: gate.now(),
             total_stage_units: AtomicU64::new(0),
             steps: AtomicU64::new(0),
             state,
@@ -150,7 +154,7 @@ impl AdmittedRequest {
         let previous_units = self.total_stage_units.fetch_add(cost.units(), Ordering::Relaxed);
         let priority = match previous_units {
             0 if cost <= self.request.cost => Priority::PrepaidStage,
-            0..EARLY_STAGE_UNITS_MAX => Priority::EarlyStage,
+            0..EARLY_STAGE_UNITS_MAX if self.gate.now() < self.admitted_at + EARLY_STAGE_PERIOD => Priority::EarlyStage,
             _ => Priority::LaterStage,
         };
         AdmissionRequest { cost, priority, deadline: self.gate.now() + STAGE_WAIT_MAX, ..self.request }

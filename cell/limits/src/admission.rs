@@ -118,6 +118,9 @@ const _: () = assert!(
 /// The first stages of a request, up to this total cost, have priority over all requests that have not started. This
 /// covers a chunk of 4 MiB and its commit.
 pub const EARLY_STAGE_UNITS_MAX: u64 = 160;
+/// Stages have that priority only for this long after their request was admitted. A slow transfer spreads its first
+/// stages over a minute, and many such transfers would keep all new requests waiting.
+pub const EARLY_STAGE_PERIOD: Duration = Duration::from_secs(2);
 const _: () =
     assert!((4 << 20) / BYTES_WRITTEN_PER_UNIT < EARLY_STAGE_UNITS_MAX, "a single-chunk object must queue only once");
 /// How long a request may wait for admission before it is rejected. This must outlast an election, because requests

@@ -228,6 +228,23 @@ async fn slow_client_holds_no_units() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn stages_of_slow_transfers_do_not_keep_new_requests_waiting() {
+    let gate = new_gate();
+    let slow_transfer = admit_request(&gate, 1).await;
+    slow_transfer.release_permit();
+    sleep(bulkhead_cell_limits::EARLY_STAGE_PERIOD).await;
+
+    let mut permits = exhaust_account_share(&gate, 1).await;
+    let mut stages = Box::pin(join_all([4; 10].map(|units| slow_transfer.admit_stage(Cost::from_units(units)))));
+    assert!(poll!(&mut stages).is_pending());
+    let mut request = Box::pin(gate.admit(new_request(&gate, 1, 4)));
+    assert!(poll!(&mut request).is_pending());
+
+    permits.truncate(permits.len() - 2);
+    assert!(matches!(poll!(&mut request), Poll::Ready(Ok(_))));
+}
+
+#[tokio::test(start_paused = true)]
 async fn fast_client_runs_first_stage_without_queueing_again() {
     let gate = new_gate();
     let request_with_enough_units = admit_request(&gate, 16).await;
