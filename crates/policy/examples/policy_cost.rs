@@ -206,9 +206,4 @@ mod tests {
         let policies = Policies { identity: &[], session: None, resource: Some(&stored) };
         assert!(Request::new(&"a".repeat(1_024)).decide(policies) <= stored.steps_max() + 4_000);
     }
-
-    #[test]
-    fn tmp_policy_report() {
-        report();
-    }
 }
