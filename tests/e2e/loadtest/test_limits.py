@@ -24,6 +24,7 @@ def test_server_outlives_uploads_and_unfinished_requests_beyond_its_memory(fleet
     drill(fleet, "memory-cap --uploads 30 --size 4MiB --unfinished 3000 --attempts 15")
 
 
+@pytest.mark.release
 def test_idle_server_needs_little_memory(fleet):
     drill(fleet, "idle-memory --seconds 0")
 

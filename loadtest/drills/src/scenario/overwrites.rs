@@ -127,10 +127,14 @@ async fn measure(
         let is_finished = clock::wait_until(time_left, async || is_finished()).await;
 
         let stats = overwriters.take_stats();
-        let free =
-            read_free_bytes().await.map_or_else(|error| format!("{error:#}"), |bytes| format!("{} MiB", bytes >> 20));
+        let free = match read_free_bytes().await {
+            // The disks of a coded cell are much larger than its capacity.
+            Ok(_) if capacity_bytes.is_some() => String::new(),
+            Ok(bytes) => format!("; {} MiB free", bytes >> 20),
+            Err(error) => format!("; {error:#}"),
+        };
         println!(
-            "  {:5.0} s: {:7.1} uploads/s, p99 {:7.1} ms, max {:7.1} ms, {} failed; free: {free}",
+            "  {:5.0} s: {:7.1} uploads/s, p99 {:7.1} ms, max {:7.1} ms, {} failed{free}",
             total.seconds + stats.seconds,
             stats.per_second(),
             stats.latency.quantile_ms(0.99),
