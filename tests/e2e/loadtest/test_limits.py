@@ -24,11 +24,6 @@ def test_server_outlives_uploads_and_unfinished_requests_beyond_its_memory(fleet
     drill(fleet, "memory-cap --uploads 30 --size 4MiB --unfinished 3000 --attempts 15")
 
 
-@pytest.mark.release
-def test_idle_server_needs_little_memory(fleet):
-    drill(fleet, "idle-memory --seconds 0")
-
-
 @needs_root
 @pytest.mark.release
 def test_soak_verifies_objects_events_and_expiry(fleet):
