@@ -158,7 +158,11 @@ async fn only_deleted_and_uncommitted_chunks_are_freed() {
 
     let view = index.linearizable_view(deadline).await.expect("a leader");
     assert!(view.is_upload_epoch_open(slow_lease.blob().epoch).expect("readable"));
-    assert!(cell.nodes.iter().all(|node| stored_chunks(node).len() == 8));
+    // Only the deleted object's chunks may go.
+    for node in &cell.nodes {
+        wait_until("the deleted object is freed", node, || stored_chunks(node).len() <= 5).await;
+        assert_eq!(stored_chunks(node).len(), 5);
+    }
     drop(slow_lease);
     index.rotate_upload_epoch(deadline).await.expect("a leader");
     for node in &cell.nodes {

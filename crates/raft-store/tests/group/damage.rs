@@ -255,7 +255,7 @@ async fn rows_that_are_each_intact_on_one_node_are_merged_during_writes() {
     drop(restart_request);
 
     let mut expected = expected_rows();
-    writer.propose(put_command("small-100", &expected["small-100"]), deadline()).await.expect("written");
+    writer.propose(append_command(counters[0], "x"), deadline()).await.expect("written");
     let view = writer.linearizable_view(deadline()).await.expect("a view");
     expected.extend(counters.map(|key| (key.to_owned(), read_value(&view, key).expect("appended"))));
     drop(view);
