@@ -15,6 +15,13 @@ pub fn is_revoked_secret(message: &str) -> bool {
     [REVOKED_SECRET_MESSAGE, WITHDRAWN_SECRET_MESSAGE].iter().any(|text| message.contains(text.trim_end_matches('.')))
 }
 
+/// The end of the damage marker of a database that has diverged.
+pub const DIVERGED_SUFFIX: &str = "had a different result on most other nodes";
+
+pub fn is_divergence(damage_reason: &str) -> bool {
+    damage_reason.ends_with(DIVERGED_SUFFIX)
+}
+
 /// Whether another S3 service's `400` for a plain GET says that the object needs its owner's key (SSE-C). Services have
 /// no error code for that.
 pub fn is_missing_customer_key(message: &str) -> bool {

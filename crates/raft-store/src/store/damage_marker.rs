@@ -15,8 +15,6 @@ use std::{
 };
 
 const DAMAGED_FILE: &str = "DAMAGED";
-/// The end of the marker file of a database that has diverged. Released builds have stored this text, so keep it.
-const DIVERGED_SUFFIX: &str = "had a different result on most other nodes";
 
 /// Whether an error reports corrupt data or a bad sector.
 pub(super) fn is_damage(error: &rocksdb::Error) -> bool {
@@ -39,7 +37,7 @@ impl DamageMarker {
             Err(error) if error.kind() == io::ErrorKind::NotFound => OnceLock::new(),
             Err(error) => return Err(super::io_error("read", &path, &error)),
         };
-        let has_diverged = reason.get().is_some_and(|reason| reason.ends_with(DIVERGED_SUFFIX)).into();
+        let has_diverged = reason.get().is_some_and(|reason| error_text::is_divergence(reason)).into();
         Ok(Self { path, reason, has_diverged })
     }
 
@@ -71,7 +69,7 @@ impl DamageMarker {
             return;
         }
 
-        let reason = format!("the entries up to {index} {DIVERGED_SUFFIX}");
+        let reason = format!("the entries up to {index} {}", error_text::DIVERGED_SUFFIX);
         self.mark_damaged(&reason);
         if self.reason() != Some(&reason)
             && let Err(error) = files::replace_atomically(&self.path, reason.as_bytes())
