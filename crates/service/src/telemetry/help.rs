@@ -32,6 +32,7 @@ const HELP: &[(&str, &str)] = &[
         "cell_undo_log_shortenings_total",
         "Times that records of an undo log were deleted early, because the cell was full.",
     ),
+    ("cell_upload_pacing_timeouts_total", "Uploads that reached their longest wait while space was short."),
     ("cell_used", "Usage of the cell, by dimension."),
     ("chunk_batch_chunks", "Chunks written with one sync."),
     ("chunk_bytes_freed_total", "Bytes of chunks found to be garbage."),
