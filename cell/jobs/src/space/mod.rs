@@ -96,6 +96,8 @@ pub struct SpaceController {
     index_time: Timestamp,
     /// The total of uploaded bytes at the steps of the last [`RECLAIM_TIME`].
     upload_totals: VecDeque<(Instant, u64)>,
+    /// When a blob last had both copies and shards.
+    coded_at: Option<Instant>,
     observation: Observation,
 }
 
@@ -112,6 +114,7 @@ impl SpaceController {
             survey: GarbageSurvey::default(),
             index_time: Timestamp::default(),
             upload_totals: VecDeque::new(),
+            coded_at: None,
             observation: Observation::default(),
         }
     }
@@ -203,6 +206,7 @@ fn observe_sizes(
         history_bytes: plan::history_bytes(cell_state.undo_logs.size),
         history_body_bytes: cell_state.undo_logs.size.bytes,
         garbage_bytes: garbage_raw_bytes / AZS_PER_RAW_BYTE + raw_usage.copies_and_shards,
+        is_coding: raw_usage.copies_and_shards > 0,
         is_raw_space_low: budget.is_some_and(|budget| budget.is_low_on_space(raw_usage)),
         ..Observation::default()
     })
@@ -232,6 +236,8 @@ impl Job for SpaceController {
         let az_count = status.members.iter().map(|member| &member.az).collect::<BTreeSet<_>>().len();
         let reports = self.exchange.reports_of(&members, chunks.node());
         let node_rate = self.measure_upload_rate();
+        let now = env.clock.now();
+        self.coded_at = sizes.is_coding.then_some(now).or(self.coded_at);
 
         // Measure the disks last. Garbage that is freed meanwhile then counts twice, which drops no history.
         self.observation = Observation {
@@ -245,6 +251,7 @@ impl Job for SpaceController {
             are_dead_bytes_known: stats.snapshot().census.ended_at.is_some(),
             nodes_per_az: members.len().div_ceil(az_count.max(1)) as u64,
             capacity_bytes: self.capacity_bytes,
+            is_coding: self.coded_at.is_some_and(|coded_at| now < coded_at + RECLAIM_TIME),
             written_bytes_per_second: reports.iter().flatten().map(|report| report.uploaded_bytes_per_second).sum(),
             ..sizes
         };

@@ -37,6 +37,8 @@ pub struct Observation {
     pub garbage_bytes: u64,
     /// Whether a coded cell is running out of raw space.
     pub is_raw_space_low: bool,
+    /// Whether blobs were coded recently. Their copies count as used from when they may be freed until they are.
+    pub is_coding: bool,
     pub written_bytes_per_second: u64,
 }
 
@@ -110,7 +112,11 @@ pub fn decide(observation: &Observation) -> Decision {
         compact_index_from_bytes: (free_bytes < signed(index_margin))
             .then(|| margin.free_bytes.min(used_bytes / MARGIN_DIVISOR)),
         shortens_journal: does_live_data_fit && surplus_bytes < 0,
-        request: Some(SpaceRequest { history_bytes_max, upload_bytes_per_second_max, does_live_data_fit }),
+        request: Some(SpaceRequest {
+            history_bytes_max,
+            upload_bytes_per_second_max,
+            does_live_data_fit: does_live_data_fit || observation.is_coding,
+        }),
         ..decision
     }
 }
