@@ -237,6 +237,15 @@ async fn restart_nodes_until_all_are_intact(cluster: &mut Cluster, expected: &BT
 #[tokio::test(flavor = "multi_thread")]
 async fn rows_that_are_each_intact_on_one_node_are_merged_during_writes() {
     let mut cluster = cluster_with_flushed_rows(Cluster::empty(MIB)).await;
+    // An append reads its row, which must exist so that the read ends before it reaches a damaged block.
+    let counters = ["row-1-counter", "row-2-counter", "row-3-counter"];
+    for key in counters {
+        cluster.node(1).replica.propose(put_command(key, "x"), deadline()).await.expect("written");
+    }
+    for node in cluster.nodes() {
+        node.replica.linearizable_view(deadline()).await.expect("a view");
+    }
+
     for id in 1..=3 {
         (1..=3).filter(|number| *number != id).for_each(|number| corrupt_large_row(cluster.node(id), number));
         corrupt_state_files(cluster.node(id).dir.path(), ".sst", format!("value-{}.", 100 + 50 * id).as_bytes());
@@ -245,7 +254,6 @@ async fn rows_that_are_each_intact_on_one_node_are_merged_during_writes() {
 
     // Each counter follows a damaged row, and so comes from another node. If that node were at another log position,
     // the rebuilt node would miss an append or apply it twice.
-    let counters = ["row-1-counter", "row-2-counter", "row-3-counter"];
     let writer = &cluster.node(1).replica;
     let mut restart_request = next_node_to_restart(&cluster).boxed();
     while (&mut restart_request).now_or_never().is_none() {
