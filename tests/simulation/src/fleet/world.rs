@@ -24,7 +24,7 @@ use futures::future::BoxFuture;
 use http::Uri;
 use parking_lot::Mutex;
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     io,
     net::SocketAddr,
     pin::pin,
@@ -339,6 +339,12 @@ impl SimulatedWorld {
     /// The index replicas of all running nodes.
     pub fn replicas(&self) -> Vec<(HostId, Replica)> {
         self.hosts.keys().filter_map(|id| Some((*id, self.replica_and_chunk_store(*id)?.0))).collect()
+    }
+
+    /// The blobs of which a running node has a chunk or a shard.
+    pub fn stored_blobs(&self) -> BTreeSet<u128> {
+        let stores = self.hosts.keys().filter_map(|id| Some(self.replica_and_chunk_store(*id)?.1));
+        stores.flat_map(|store| store.local_store().list_page(None, 1 << 20)).map(|chunk| chunk.blob).collect()
     }
 
     /// Crashes a host, which begins an outage. The host stays down until `start_host` has been called once for each

@@ -32,7 +32,10 @@ use bulkhead_pieces::{
     messages::{BatchOutcomes, CopyObjects, CopyOutcome, PutObjects, etags_digest},
 };
 use bulkhead_raft_store::StateReader;
-use std::{cell::RefCell, collections::BTreeMap};
+use std::{
+    cell::RefCell,
+    collections::{BTreeMap, BTreeSet},
+};
 
 const SHARED_INLINE_BODIES_COUNTER: &str = "shared inline bodies";
 const SHARED_PACKS_COUNTER: &str = "shared packs";
@@ -108,7 +111,9 @@ impl Feature for DataSharing {
             return;
         }
 
-        for (host, replica) in fleet.world.submit_and_wait(|world| world.replicas()).await {
+        let (replicas, stored_blobs) =
+            fleet.world.submit_and_wait(|world| (world.replicas(), world.stored_blobs())).await;
+        for (host, replica) in replicas {
             let view = replica.local_view();
             consistency::check_references(&view);
             for account in
@@ -117,6 +122,7 @@ impl Feature for DataSharing {
                 let id = fleet.account_id(account);
                 let mut duplicates = unexpected_duplicate_blobs(&view, fleet.account_id(account));
                 duplicates.retain(|origin_blob_id| !belongs_to_unsent_write(&view, id, *origin_blob_id));
+                duplicates.retain(|origin_blob_id| stored_copy_count(&view, *origin_blob_id, id, &stored_blobs) > 1);
                 fleet.require(duplicates.is_empty(), Invariant::SharedDataStoredOnce, || {
                     let mut copies = sharing::shared_blobs(&view);
                     copies.retain(|_, copy| duplicates.contains(&copy.origin_blob_id));
@@ -226,6 +232,21 @@ async fn let_unsent_writes_expire(fleet: &Fleet, account: usize) {
             fleet.run_cli_and_record("confirm-rules", account, command_line).await;
         }
     }
+}
+
+/// Counts the blobs of one origin that have bytes. A cell never shares a blob that is lost, because the next reference
+/// may bring intact bytes, so a move can leave several blobs that have none.
+fn stored_copy_count(
+    view: &dyn StateReader,
+    origin: BlobId,
+    account: AccountId,
+    stored_blobs: &BTreeSet<u128>,
+) -> usize {
+    let is_inline = |blob| {
+        view.get(keys::inline::FAMILY, &keys::inline::key(blob)).expect("an in-memory index cannot fail").is_some()
+    };
+    let blobs = sharing::duplicate_blobs(view, account).remove(&origin).unwrap_or_default();
+    blobs.into_iter().filter(|blob| is_inline(*blob) || stored_blobs.contains(&(*blob).into())).count()
 }
 
 /// Whether a blob belongs to an unsent write that was saved after a failover. `origin_blob_id` is the blob's id in the
