@@ -9,7 +9,7 @@ from pathlib import Path
 from support.coded import MIB, Cell, coded
 from support.fleet import DEADLINE_SECONDS, one_cell, read, wait
 from support.signals import problems
-from support.storage import SHARED_DEVICE, damaged, is_unreadable, mount
+from support.storage import SHARED_DEVICE, damaged, is_unreadable, mount, wait_for_copies
 from support.tools import REPOSITORY
 from support.traffic import Writer
 
@@ -138,7 +138,10 @@ def test_lost_chunk_is_reported_only_while_an_object_needs_it(fleet, account):
     s3.complete_multipart_upload(
         **tail, MultipartUpload={"Parts": [{"PartNumber": 1, "ETag": part["CopyPartResult"]["ETag"]}]}
     )
-    fleet.damage("c1")
+    # The two chunks can reach each node in either order.
+    for record in wait_for_copies(fleet, account, 6):
+        if record.is_first_chunk:
+            record.corrupt()
     assert is_unreadable(account, "k0")
     wait("the report", lambda: damaged(fleet) == [("data", "k0", True)] and "data-unreadable" in problems(fleet))
 

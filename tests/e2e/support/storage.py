@@ -40,6 +40,7 @@ class Record:
     extent: Path
     offset: int
     blob: bytes
+    is_first_chunk: bool
     shard: int | None
 
     def corrupt(self, pattern=b"\x01"):
@@ -59,7 +60,7 @@ def records(fleet, account):
             for offset in range(4096, len(data), 4096):
                 magic, blob, index, owner = struct.unpack_from("<4s4x16sI4xQ", data, offset)
                 if (magic, owner) == (b"BHRC", int(account.id)):
-                    found.append(Record(extent, offset, blob, index & 31 if index >> 31 else None))
+                    found.append(Record(extent, offset, blob, index == 0, index & 31 if index >> 31 else None))
     return found
 
 
