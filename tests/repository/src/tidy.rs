@@ -15,10 +15,11 @@ const FILE_LINES_MAX: usize = 600;
 const SHARED_CRATES: &str = "fuzzing model s3 policy service raft-store transfer md5 pieces oidc";
 
 /// The directory of each crate, and the workspace crates that it and its tests may depend on.
-const ALLOWED_DEPENDENCIES: [(&str, &[&str]); 38] = [
+const ALLOWED_DEPENDENCIES: [(&str, &[&str]); 39] = [
     ("crates/fuzzing", &[]),
     ("crates/model", &["fuzzing"]),
     ("crates/md5", &[]),
+    ("crates/no-histogram", &[]),
     ("crates/pieces", &["fuzzing"]),
     ("crates/s3", &["fuzzing"]),
     ("crates/policy", &["fuzzing model s3"]),
