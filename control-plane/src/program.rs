@@ -4,7 +4,9 @@ use crate::{config::Config, node::Node};
 use anyhow::Context as _;
 use bulkhead_hosting::bootstrap::BootstrapMode;
 use bulkhead_service::{
-    Env, config, fail_point, open_files, shutdown,
+    Env,
+    budgets::{Budgets, ProcessKind},
+    config, fail_point, shutdown,
     telemetry::{self, ProcessIdentity},
 };
 use clap::Parser;
@@ -52,7 +54,7 @@ async fn run(file: &Path, arguments: &Arguments) -> anyhow::Result<()> {
     let labels = vec![("node", config.node.to_string()), ("az", config.az.to_string())];
     let identity = ProcessIdentity { service: "bulkhead-control-plane", labels };
     let telemetry = telemetry::init(&env, &config.telemetry, &identity).context("telemetry")?;
-    open_files::raise_open_file_limit()?;
+    let env = Env { budgets: Budgets::for_this_process(ProcessKind::Internal)?.into(), ..env };
     fail_point::enable_from_env(config.api.ip().is_loopback())?;
 
     let node = Node::start(config, env, telemetry.metrics()).await.inspect_err(|error| {

@@ -4,23 +4,20 @@ use crate::upstream::breaker::BreakerConfig;
 use std::time::Duration;
 
 /// Requests in flight through this router.
-pub const IN_FLIGHT_MAX: usize = 8192;
+pub const IN_FLIGHT_MAX: usize = CONNECTIONS_MAX;
 /// The maximum number of requests in flight to one cell, so that a cell that hangs leaves capacity for the others.
-/// On a small machine, it is half of the client connections.
-pub const IN_FLIGHT_PER_CELL_MAX: usize = 1024;
-const _: () = assert!(IN_FLIGHT_PER_CELL_MAX * 8 <= IN_FLIGHT_MAX);
-/// The maximum number of requests that one account may have in flight to its cell. The rest of the cell's limit is for
-/// its other accounts.
-pub const IN_FLIGHT_PER_ACCOUNT_MAX: u64 = account_share(IN_FLIGHT_PER_CELL_MAX);
+/// The [budgets](bulkhead_service::budgets::Budgets::cell_requests) of a small machine allow fewer.
+pub const IN_FLIGHT_PER_CELL_MAX: usize = bulkhead_service::limits::CELL_REQUESTS_MAX;
 
-/// Returns the part of a cell's limit on requests in flight that one account may use.
+/// Returns the part of a cell's limit on requests in flight that one account may use. The rest is for the cell's other
+/// accounts.
 pub const fn account_share(cell_limit: usize) -> u64 {
     cell_limit as u64 * 3 / 4
 }
 
 /// The maximum number of long polls (requests that wait for queue messages) in total. The next two constants limit them
 /// per cell and per account. They do not count towards the limits on requests in flight.
-pub const LONG_POLLS_MAX: usize = IN_FLIGHT_MAX / 2;
+pub const LONG_POLLS_MAX: usize = IN_FLIGHT_MAX / 4;
 pub const LONG_POLLS_PER_CELL_MAX: usize = 1024;
 pub const LONG_POLLS_PER_ACCOUNT_MAX: u64 = 512;
 /// How long one attempt of a long poll may take: the longest wait that SQS allows, plus the timeout of an ordinary
@@ -32,10 +29,10 @@ pub const LONG_POLL_PROBE_AFTER: Duration = Duration::from_secs(4);
 /// that it received stay hidden until their visibility timeout expires.
 pub const LONG_POLL_STOP_GRACE: Duration = Duration::from_secs(1);
 
-/// The maximum number of client connections on a large machine. A cell that hangs ties up at most an eighth of them,
+/// The maximum number of client connections on a large machine. A cell that hangs ties up less than a third of them,
 /// because further requests and long polls for that cell exceed its limits and are rejected immediately.
 pub const CONNECTIONS_MAX: usize = bulkhead_service::limits::CLIENT_CONNECTIONS_MAX;
-const _: () = assert!(IN_FLIGHT_MAX <= CONNECTIONS_MAX);
+const _: () = assert!((IN_FLIGHT_PER_CELL_MAX + LONG_POLLS_PER_CELL_MAX) * 3 < CONNECTIONS_MAX);
 /// The default limit on connections from one source address.
 pub const CONNECTIONS_PER_SOURCE_MAX: usize = 1024;
 /// The kernel's receive buffer for a connection to a node. Without this bound, 500 clients that read nothing filled 320
@@ -198,7 +195,7 @@ pub const MOVE_DIGEST_CHECK_DELAY: Duration = Duration::from_millis(250);
 
 /// The maximum number of relayed requests that one router serves at a time. The next constant limits the idle
 /// connections that cell endpoints may keep open to it.
-pub const RELAYED_IN_FLIGHT_MAX: usize = IN_FLIGHT_MAX / 2;
+pub const RELAYED_IN_FLIGHT_MAX: usize = IN_FLIGHT_MAX / 4;
 pub const RELAY_IDLE_CONNECTIONS_MAX: usize = 2048;
 /// The maximum number of connections to the admin listener. Relayed requests use at most three quarters of them, so
 /// that the rest remain for health checks and metrics.

@@ -68,7 +68,7 @@ impl Dispatcher {
             directory,
             cell_admin,
             control_plane_location: Arc::new(control_plane_location),
-            in_flight_window: InFlightWindow::default(),
+            in_flight_window: InFlightWindow::new(&env.budgets),
             bytes_per_second,
             env,
         }

@@ -48,8 +48,9 @@ struct RunningJob {
 
 impl RunningJobs {
     pub fn new(kinds: &'static [TaskKind], client: Client, env: Env) -> Arc<Self> {
-        let (window, state, report_queued) = Default::default();
-        Arc::new(Self { kinds, client, transfer_window: window, env, state, report_queued })
+        let transfer_window = InFlightWindow::new(&env.budgets);
+        let (state, report_queued) = Default::default();
+        Arc::new(Self { kinds, client, transfer_window, env, state, report_queued })
     }
 
     pub fn has_connected(&self) -> bool {

@@ -3,7 +3,9 @@
 use super::{Config, Worker};
 use anyhow::Context as _;
 use bulkhead_service::{
-    Env, config, fail_point, open_files, shutdown,
+    Env,
+    budgets::{Budgets, ProcessKind},
+    config, fail_point, shutdown,
     telemetry::{self, ProcessIdentity},
 };
 use clap::Parser;
@@ -31,7 +33,7 @@ async fn run(file: &Path) -> anyhow::Result<()> {
     let env = Env::system();
     let identity = ProcessIdentity { service: "bulkhead-worker", labels: vec![("worker", config.name.clone())] };
     let telemetry = telemetry::init(&env, &config.telemetry, &identity)?;
-    open_files::raise_open_file_limit()?;
+    let env = Env { budgets: Budgets::for_this_process(ProcessKind::Internal)?.into(), ..env };
     fail_point::enable_from_env(config.admin.ip().is_loopback())?;
 
     let worker = Worker::start(config, env, telemetry.metrics()).await?;

@@ -13,6 +13,10 @@ pub const REFUSED_CONNECTIONS_MAX: usize = 64;
 /// How many idle connections are asked to close for one new connection, and how long each may take.
 pub const EVICTION_ATTEMPTS_MAX: usize = 16;
 pub const EVICTION_TIMEOUT: Duration = Duration::from_secs(1);
+/// A request's body lags once it has fallen this far behind this rate. Its connection then counts as idle, until the
+/// body has regained half of that time.
+pub const BODY_LAG_MAX: Duration = Duration::from_secs(2);
+pub const PROTECTED_BYTES_PER_SECOND_MIN: u32 = 16 << 10;
 /// The maximum number of connections that wait to be accepted. The kernel caps it at `net.core.somaxconn`.
 pub const LISTEN_BACKLOG: u32 = 4096;
 /// The maximum size of a request line and its headers. S3 allows 8 KiB of headers; presigned URLs and proxies need
@@ -125,7 +129,7 @@ pub const TOKEN_CHARACTERS_MIN: usize = 32;
 
 /// A program without [budgets](crate::budgets) warns if its limit on open files is lower than this.
 pub const OPEN_FILES_WARNING_BELOW: u64 = 4_096;
-/// A standalone server, a router or a node does not start with less than these.
+/// A program with budgets does not start with less than these.
 pub const MEMORY_BYTES_MIN: u64 = 256 << 20;
 pub const OPEN_FILES_MIN: u64 = 1_024;
 /// Bodies get the memory beyond the first of these constants, divided by the second, but at most the third.
@@ -145,9 +149,20 @@ pub const BUFFERED_BODY_MEMORY_DIVISOR: u64 = 8;
 /// The memory that a process needs for each connection with large buffers, and for each with a large HTTP/2 window.
 pub const MEMORY_BYTES_PER_LARGE_BUFFER: u64 = 16 << 20;
 pub const MEMORY_BYTES_PER_LARGE_WINDOW: u64 = 256 << 20;
-/// The share of the open files for all client connections, and for the connections of one internal listener.
+/// The share of the memory for backups, restores and moves: in a standalone server, and in any other process.
+pub const STANDALONE_TRANSFER_MEMORY_DIVISOR: u64 = 24;
+pub const TRANSFER_MEMORY_DIVISOR: u64 = 4;
+/// The memory that a router needs for each request that one cell may have in flight. A stalled download takes up to
+/// half of that, mostly in the kernel's buffer for the connection to its node.
+pub const MEMORY_BYTES_PER_CELL_REQUEST: u64 = 1 << 20;
+/// The most requests that a router has in flight to one cell, so that a few hung cells leave connections for others.
+pub const CELL_REQUESTS_MAX: usize = CLIENT_CONNECTIONS_MAX / 4;
+/// The share of the open files for all client connections, and for the connections of all internal listeners.
 pub const CLIENT_OPEN_FILES_DIVISOR: u64 = 3;
-pub const LISTENER_OPEN_FILES_DIVISOR: u64 = 4;
+pub const INTERNAL_OPEN_FILES_DIVISOR: u64 = 2;
+/// The most internal listeners of a standalone server, and of any other process.
+pub const STANDALONE_LISTENERS_MAX: u64 = 6;
+pub const LISTENERS_MAX: u64 = 3;
 
 /// The timers of periodic work are rounded to multiples of this interval, so that one wake-up serves all of them.
 pub const TIMER_GRANULARITY: Duration = Duration::from_millis(250);

@@ -13,9 +13,10 @@
 use crate::{
     AccountPresence, PresenceCommand,
     copy_deletion::DiscardProof,
-    limits::{CONCURRENT_CHUNK_BYTES, CONCURRENT_CHUNKS},
+    limits::{CONCURRENT_CHUNK_BYTES, CONCURRENT_CHUNK_MEMORY_DIVISOR, CONCURRENT_CHUNKS},
 };
 use bulkhead_model::{AccessKeyId, AccountId, CellId, ClaimId, Epoch, Timestamp, api::cell::StoredAccount};
+use bulkhead_service::budgets::Budgets;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use std::collections::BTreeMap;
@@ -339,10 +340,11 @@ impl Blob {
     pub const FIRST_FLATTENED_ID: u128 = u128::MAX << 64;
 
     /// How many chunks of these blobs may be in transit concurrently.
-    pub fn chunk_concurrency(blobs: &[Self]) -> usize {
+    pub fn chunk_concurrency(blobs: &[Self], budgets: &Budgets) -> usize {
         let largest_chunk = blobs.iter().map(|blob| blob.len.min(blob.chunk_bytes.into())).max().unwrap_or(0);
-        let chunks_in_budget = usize::try_from(CONCURRENT_CHUNK_BYTES / largest_chunk.max(1)).unwrap_or(usize::MAX);
-        chunks_in_budget.clamp(*CONCURRENT_CHUNKS.start(), *CONCURRENT_CHUNKS.end())
+        let chunks_in = |bytes: u64| usize::try_from(bytes / largest_chunk.max(1)).unwrap_or(usize::MAX);
+        let wanted = chunks_in(CONCURRENT_CHUNK_BYTES).clamp(*CONCURRENT_CHUNKS.start(), *CONCURRENT_CHUNKS.end());
+        chunks_in(budgets.transfer_bytes / CONCURRENT_CHUNK_MEMORY_DIVISOR).clamp(1, wanted)
     }
 
     /// The index and the length of each chunk.

@@ -16,11 +16,13 @@ pub const SHORT_CALL_TIMEOUT: Duration = Duration::from_secs(2);
 /// chunks are sent as fit in `CONCURRENT_CHUNK_BYTES`, to hide latency between regions.
 pub const CONCURRENT_CHUNKS: std::ops::RangeInclusive<usize> = 4..=32;
 pub const CONCURRENT_CHUNK_BYTES: u64 = 2 << 20;
+/// Those chunks take at most the memory for transfers divided by this number. One chunk is always allowed.
+pub const CONCURRENT_CHUNK_MEMORY_DIVISOR: u64 = 4;
 /// The initial and maximum bytes of chunks that a job has in flight. One chunk is always allowed.
 pub const JOB_WINDOW_INITIAL_BYTES: u64 = 4 << 20;
 pub const JOB_WINDOW_MAX_BYTES: u64 = 64 << 20;
 /// The maximum bytes of chunks that a worker has in flight between one pair of cells, from or to one cell, and in
-/// total.
+/// total. These and [`BATCHES_PER_WORKER`] shrink in proportion if the memory for transfers is below that total.
 pub const CELL_PAIR_WINDOW_BYTES: u32 = 96 << 20;
 pub const CELL_WINDOW_BYTES: u32 = 128 << 20;
 pub const WORKER_WINDOW_BYTES: u32 = 320 << 20;
@@ -42,6 +44,8 @@ pub const BATCHES_PER_WORKER: u32 = 32;
 /// The number of backups that one worker writes concurrently. Each backup holds two of its files in memory: one with
 /// object data, and one that indexes that data.
 pub const BACKUPS_PER_WORKER: u32 = 4;
+/// The memory for transfers that each of those backups requires. One backup is always allowed.
+pub const MEMORY_BYTES_PER_BACKUP: u64 = 32 << 20;
 /// A pass exports no further batch after this time, so that its caller can report progress.
 pub const PASS_TIME_LIMIT: Duration = Duration::from_secs(5);
 /// How often a pass checks which nodes respond and whether they are busy. It is also the timeout of that check.

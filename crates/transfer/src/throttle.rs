@@ -8,10 +8,11 @@
 use crate::limits::{
     BACKUPS_PER_WORKER, BATCHES_PER_WORKER, BUSY_PAUSE_FACTOR, BUSY_PAUSE_MAX, CALL_DURATION_GOAL,
     CELL_PAIR_WINDOW_BYTES, CELL_WINDOW_BYTES, CONCURRENT_CHUNKS, JOB_CHUNK_CHARGE_BYTES_MIN, JOB_WINDOW_INITIAL_BYTES,
-    JOB_WINDOW_MAX_BYTES, RATE_LIMIT_BURST, SHARED_CHUNK_CHARGE_BYTES_MIN, WORKER_WINDOW_BYTES,
+    JOB_WINDOW_MAX_BYTES, MEMORY_BYTES_PER_BACKUP, RATE_LIMIT_BURST, SHARED_CHUNK_CHARGE_BYTES_MIN,
+    WORKER_WINDOW_BYTES,
 };
 use bulkhead_model::CellId;
-use bulkhead_service::env::Clock;
+use bulkhead_service::{budgets::Budgets, env::Clock};
 use parking_lot::Mutex;
 use std::{
     collections::BTreeMap,
@@ -33,8 +34,10 @@ pub struct Throttle {
 
 /// The window of one job, and the budgets of bytes in flight that it shares with the other jobs of its worker.
 /// [`Throttle::new`] creates a new job's window with the same budgets.
-#[derive(Debug, Clone, Default)]
+#[derive(Debug, Clone)]
 pub struct InFlightWindow {
+    /// The worker's memory for transfers.
+    memory_bytes: u64,
     budgets: Arc<Mutex<BTreeMap<BudgetKey, Weak<Semaphore>>>>,
     job: Arc<JobWindowState>,
 }
@@ -96,7 +99,24 @@ impl FlowControl {
     }
 }
 
+impl Default for InFlightWindow {
+    fn default() -> Self {
+        Self::new(&Budgets::default())
+    }
+}
+
 impl InFlightWindow {
+    /// Creates the shared budgets of a worker in a process that has `process_budgets`.
+    pub fn new(process_budgets: &Budgets) -> Self {
+        Self { memory_bytes: process_budgets.transfer_bytes, budgets: Arc::default(), job: Arc::default() }
+    }
+
+    /// Reduces a limit that is meant for a worker with enough memory.
+    fn scale_to_memory(&self, limit: u32) -> u32 {
+        let scaled = u64::from(limit).saturating_mul(self.memory_bytes) / u64::from(WORKER_WINDOW_BYTES);
+        u32::try_from(scaled).unwrap_or(limit).clamp(1, limit)
+    }
+
     fn budget(&self, budget_key: BudgetKey) -> Arc<Semaphore> {
         let mut budgets = self.budgets.lock();
         if let Some(existing) = budgets.get(&budget_key).and_then(Weak::upgrade) {
@@ -104,11 +124,14 @@ impl InFlightWindow {
         }
 
         let permit_count = match budget_key {
-            BudgetKey::CellPair(..) => CELL_PAIR_WINDOW_BYTES,
-            BudgetKey::Source(_) | BudgetKey::Target(_) => CELL_WINDOW_BYTES,
-            BudgetKey::Worker => WORKER_WINDOW_BYTES,
-            BudgetKey::Batches => BATCHES_PER_WORKER,
-            BudgetKey::Backups => BACKUPS_PER_WORKER,
+            BudgetKey::CellPair(..) => self.scale_to_memory(CELL_PAIR_WINDOW_BYTES),
+            BudgetKey::Source(_) | BudgetKey::Target(_) => self.scale_to_memory(CELL_WINDOW_BYTES),
+            BudgetKey::Worker => self.scale_to_memory(WORKER_WINDOW_BYTES),
+            BudgetKey::Batches => self.scale_to_memory(BATCHES_PER_WORKER),
+            BudgetKey::Backups => {
+                let backups = u32::try_from(self.memory_bytes / MEMORY_BYTES_PER_BACKUP).unwrap_or(u32::MAX);
+                backups.clamp(1, BACKUPS_PER_WORKER)
+            }
         };
 
         let semaphore = Arc::new(Semaphore::new(permit_count as usize));
@@ -154,11 +177,7 @@ impl InFlightWindow {
 impl Throttle {
     /// Creates the throttle for a new job.
     pub fn new(clock: Clock, bytes_per_second: u64, window: &InFlightWindow) -> Self {
-        Self {
-            clock,
-            bytes_per_second,
-            window: InFlightWindow { budgets: Arc::clone(&window.budgets), job: Arc::default() },
-        }
+        Self { clock, bytes_per_second, window: InFlightWindow { job: Arc::default(), ..window.clone() } }
     }
 
     /// Returns a throttle for a cutover, during which the account's requests wait. It is not slowed down by other jobs
@@ -173,7 +192,7 @@ impl Throttle {
         Self {
             clock: self.clock.clone(),
             bytes_per_second: u64::MAX,
-            window: InFlightWindow { job, ..InFlightWindow::default() },
+            window: InFlightWindow { job, budgets: Arc::default(), memory_bytes: self.window.memory_bytes },
         }
     }
 
@@ -215,10 +234,11 @@ impl Throttle {
 
         // Let other jobs run. Otherwise the first job to wake up would take all the capacity that has become free.
         tokio::task::yield_now().await;
+        let pair_window_bytes = self.window.scale_to_memory(CELL_PAIR_WINDOW_BYTES);
+        let shared_charge_bytes = len.max(SHARED_CHUNK_CHARGE_BYTES_MIN).min(pair_window_bytes);
         let mut permits = Vec::new();
         for budget in &budgets.0 {
-            let permit =
-                Arc::clone(budget).acquire_many_owned(len.clamp(SHARED_CHUNK_CHARGE_BYTES_MIN, CELL_PAIR_WINDOW_BYTES));
+            let permit = Arc::clone(budget).acquire_many_owned(shared_charge_bytes);
             permits.push(permit.await.expect("budgets are never closed"));
         }
 
@@ -277,5 +297,36 @@ impl Drop for ChunkPermit {
 
         flow_control.in_flight_bytes -= self.charged_bytes;
         job.chunk_finished.notify_one();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::call::Blob;
+    use futures::FutureExt as _;
+    use tokio::time::timeout;
+
+    const CHUNK_BYTES: u32 = 4 << 20;
+
+    #[tokio::test(start_paused = true)]
+    async fn worker_with_little_memory_runs_one_backup_and_copies_one_chunk_at_a_time() {
+        let process_budgets = Budgets { transfer_bytes: 10 << 20, ..Budgets::default() };
+        let window = InFlightWindow::new(&process_budgets);
+        let _backup = window.reserve_backup().await;
+        assert!(window.reserve_backup().now_or_never().is_none());
+
+        let blobs = [Blob { id: 1, len: 1 << 30, chunk_bytes: CHUNK_BYTES }];
+        assert_eq!(
+            [process_budgets, Budgets::default()].map(|budgets| Blob::chunk_concurrency(&blobs, &budgets)),
+            [1, 4]
+        );
+
+        let budgets = window.chunk_budgets(None, &"c1".parse().expect("a valid name"));
+        let [first_job, second_job] = [(); 2].map(|()| Throttle::new(Clock::system(), u64::MAX, &window));
+        let first_chunk = first_job.admit_chunk(&budgets, CHUNK_BYTES).await;
+        assert!(timeout(CALL_DURATION_GOAL, second_job.admit_chunk(&budgets, CHUNK_BYTES)).await.is_err());
+        drop(first_chunk);
+        second_job.admit_chunk(&budgets, CHUNK_BYTES).await;
     }
 }

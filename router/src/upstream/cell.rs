@@ -364,7 +364,7 @@ mod tests {
         let cell = cell(&env, "c1");
         let greedy_permits: Vec<CellPermit> =
             (0..5000).filter_map(|_| cell.acquire_permit(account_quota_owner(0), now).ok()).collect();
-        assert_eq!(greedy_permits.len() as u64, limits::IN_FLIGHT_PER_ACCOUNT_MAX);
+        assert_eq!(greedy_permits.len() as u64, limits::account_share(limits::IN_FLIGHT_PER_CELL_MAX));
 
         let bodies: Vec<BufferPermit> =
             (0..5000).filter_map(|_| cell.reserve_buffer(account_quota_owner(0), BODY_BYTES)).collect();
@@ -392,7 +392,7 @@ mod tests {
             (0..5000).filter_map(|_| cell.acquire_permit(account_quota_owner(0), env.clock.now()).ok()).collect();
         assert_eq!(first_account_permits.len() as u64, limits::LONG_POLLS_PER_ACCOUNT_MAX);
         assert_eq!(first_account_permits.len() + other_permits.len(), limits::LONG_POLLS_PER_CELL_MAX);
-        assert_eq!(uploads.len() as u64, limits::IN_FLIGHT_PER_ACCOUNT_MAX);
+        assert_eq!(uploads.len() as u64, limits::account_share(limits::IN_FLIGHT_PER_CELL_MAX));
     }
 
     #[tokio::test]

@@ -94,11 +94,8 @@ impl Upstreams {
             let nodes: Vec<_> = nodes.collect();
             // The cell of a standalone server cannot hang while its router runs, so it may have all the connections.
             let is_standalone = exports_breaker_metrics && nodes.iter().any(|node| self.as_local_node(node).is_some());
-            let requests_max = if is_standalone {
-                self.env.budgets.client_connections.min(limits::IN_FLIGHT_MAX)
-            } else {
-                (self.env.budgets.client_connections / 2).min(limits::IN_FLIGHT_PER_CELL_MAX)
-            };
+            let budgets = &self.env.budgets;
+            let requests_max = if is_standalone { budgets.client_connections } else { budgets.cell_requests };
             let shared_state =
                 old_cell.map_or_else(|| Arc::new(SharedCellState::new(&self.env, requests_max)), |cell| cell.state());
             let mut cell = UpstreamCell::new(id.clone(), nodes, shared_state);

@@ -2,9 +2,9 @@
 //! attempts that each failure causes.
 
 use crate::support::{
-    ACCESS_KEY_ID, FakeControlPlane, FakeNode, MisbehavingNode, Misbehavior, NodeAction, OTHER_ACCESS_KEY_ID,
-    RouterFixture, TIMEOUT, add_cell_with_other_account, body_text, build_routing_table, connect, connect_from,
-    raw_request_head, send, send_as, start_router_for, wait_until,
+    ACCESS_KEY_ID, ACCOUNT_REQUESTS_MAX, FakeControlPlane, FakeNode, MisbehavingNode, Misbehavior, NodeAction,
+    OTHER_ACCESS_KEY_ID, RouterFixture, TIMEOUT, add_cell_with_other_account, body_text, build_routing_table, connect,
+    connect_from, raw_request_head, send, send_as, start_router_for, wait_until,
 };
 use bulkhead_model::headers;
 use bulkhead_router::{RunningRouter, limits};
@@ -95,7 +95,7 @@ async fn client_that_never_sends_its_body_takes_no_concurrency_slot() {
     bulkhead_service::open_files::raise_open_file_limit().expect("the open-file limit can be raised");
     let fixture = RouterFixture::start(1).await;
     let mut idle_streams = Vec::new();
-    for _ in 0..=limits::IN_FLIGHT_PER_ACCOUNT_MAX {
+    for _ in 0..=ACCOUNT_REQUESTS_MAX {
         let mut stream = connect(fixture.router.s3_address()).await;
         let head = raw_request_head("PUT", "/bucket/k", "Content-Length: 100000\r\n");
         stream.write_all(head.as_bytes()).await.expect("connected");
@@ -115,14 +115,14 @@ async fn unauthenticated_client_cannot_use_up_an_accounts_concurrency_quota() {
     fixture.nodes[0].set_default_action(NodeAction::WaitForPermit(Arc::new(Semaphore::new(0))));
 
     let mut unauthenticated_streams = Vec::new();
-    for number in 1..=limits::IN_FLIGHT_PER_ACCOUNT_MAX {
+    for number in 1..=ACCOUNT_REQUESTS_MAX {
         let mut stream = connect_from([127, 0, 0, 2], fixture.router.s3_address()).await;
         stream.write_all(raw_request_head("GET", "/bucket/k", "").as_bytes()).await.expect("connected");
         unauthenticated_streams.push(stream);
 
         // The requests are sent in batches, because a node that is too busy to respond to the router's probes is
         // considered down.
-        if number.is_multiple_of(32) || number == limits::IN_FLIGHT_PER_ACCOUNT_MAX {
+        if number.is_multiple_of(32) || number == ACCOUNT_REQUESTS_MAX {
             let all_forwarded = async {
                 while fixture.received_requests().len() < unauthenticated_streams.len() {
                     tokio::time::sleep(Duration::from_millis(1)).await;

@@ -1,11 +1,10 @@
 //! Tests requests that a cell endpoint (a node's own S3 listener) cannot serve and relays to a router.
 
 use crate::support::{
-    EndpointFixture, FakeNode, MisbehavingNode, Misbehavior, NodeAction, TIMEOUT, any_port, body_text,
-    build_routing_table, connect, raw_request_head, send_raw, start_router_for, wait_until,
+    ACCOUNT_REQUESTS_MAX, EndpointFixture, FakeNode, MisbehavingNode, Misbehavior, NodeAction, TIMEOUT, any_port,
+    body_text, build_routing_table, connect, raw_request_head, send_raw, start_router_for, wait_until,
 };
 use bulkhead_model::headers;
-use bulkhead_router::limits;
 use bulkhead_service::{
     Env,
     http::{ListenerOptions, RequestBody, serve},
@@ -204,7 +203,7 @@ async fn concurrent_relays_are_limited_and_do_not_block_local_requests() {
     fixture.endpoint.set_routers(&[fake_router.address]);
 
     let mut client_streams = Vec::new();
-    for count in 1..=limits::IN_FLIGHT_PER_ACCOUNT_MAX {
+    for count in 1..=ACCOUNT_REQUESTS_MAX {
         let mut stream = connect(fixture.address()).await;
         stream.write_all(raw_request_head("GET", "/foreign/k", "").as_bytes()).await.expect("connected");
         timeout(TIMEOUT, wait_until(|| u64::from(pending_count.load(Ordering::SeqCst)) == count))

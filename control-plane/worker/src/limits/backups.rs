@@ -3,12 +3,12 @@
 
 use std::time::Duration;
 
-/// A pack file is written once it has this size. It is written earlier, and is then smaller, if an index file that
-/// refers to it is due.
-pub const PACK_FILE_BYTES: usize = 64 << 20;
-/// An index file is written once its pages reach this size, or after [`INDEX_FILE_INTERVAL`]. An interrupted backup
-/// continues from the last index file.
-pub const INDEX_FILE_BYTES: usize = 64 << 20;
+/// A pack file or an index file is written once it has the size of the memory for transfers divided by this number,
+/// within these bounds. A pack file is written earlier if an index file that refers to it is due.
+pub const FILE_MEMORY_DIVISOR: u64 = 8;
+pub const FILE_BYTES_MIN: usize = 4 << 20;
+pub const FILE_BYTES_MAX: usize = 64 << 20;
+/// An index file is also written after this time. An interrupted backup continues from the last index file.
 pub const INDEX_FILE_INTERVAL: Duration = Duration::from_secs(60);
 /// The maximum size of any single read from the backup target, and therefore of an index file's header.
 pub const READ_BYTES_MAX: usize = 32 << 20;

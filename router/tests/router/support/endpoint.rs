@@ -15,7 +15,7 @@ use bulkhead_router::{
     upstream::body::AttemptBody,
 };
 use bulkhead_service::{
-    Env, auth::Token, client::full_body, env::Clock, http::RequestBody, settings::LiveSettings, tls::TransportSecurity,
+    auth::Token, client::full_body, env::Clock, http::RequestBody, settings::LiveSettings, tls::TransportSecurity,
 };
 use bytes::Bytes;
 use futures::future::BoxFuture;
@@ -94,7 +94,7 @@ impl EndpointFixture {
         let nodes = node_routes([c1_node.address, peer_node.address].into_iter());
         let index = Arc::new(FakeIndex::default());
         let hosting_node = HostingNode {
-            env: Env::for_tests(5),
+            env: super::router_env(5),
             cell: "c1".parse().expect("a valid name"),
             node: nodes[0].clone(),
             domains: vec!["localhost".into()],

@@ -19,6 +19,7 @@ use bulkhead_router::{
 };
 use bulkhead_service::{
     Env,
+    budgets::Budgets,
     client::{Body, Client, full_body},
     telemetry::Metrics,
 };
@@ -166,11 +167,10 @@ pub async fn start_router_with(
         plain_http: false,
     };
 
-    let router = start(Env::for_tests(1), &config, Metrics::without_global_recorder(), |_, _, _| {
-        panic!("no console is configured")
-    })
-    .await
-    .expect("a free port");
+    let router =
+        start(router_env(1), &config, Metrics::without_global_recorder(), |_, _, _| panic!("no console is configured"))
+            .await
+            .expect("a free port");
     router.routing_table.wait_for(TIMEOUT, |table| (table.version > 0).then_some(())).await.expect("a table in time");
     router
 }
@@ -241,4 +241,12 @@ pub async fn wait_until(condition: impl Fn() -> bool) {
     while !condition() {
         tokio::task::yield_now().await;
     }
+}
+
+/// The requests that a router of these tests may have in flight to one cell, and the share of one account.
+const CELL_REQUESTS_MAX: usize = 1024;
+pub const ACCOUNT_REQUESTS_MAX: u64 = bulkhead_router::limits::account_share(CELL_REQUESTS_MAX);
+
+fn router_env(seed: u64) -> Env {
+    Env { budgets: Budgets { cell_requests: CELL_REQUESTS_MAX, ..Budgets::default() }.into(), ..Env::for_tests(seed) }
 }

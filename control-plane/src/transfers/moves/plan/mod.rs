@@ -364,7 +364,8 @@ pub async fn record_move_event(
 }
 
 pub fn move_throttle(cx: &Context) -> Throttle {
-    Throttle::new(cx.env.clock.clone(), cx.moves_config.bytes_per_second, &bulkhead_transfer::InFlightWindow::default())
+    let window = bulkhead_transfer::InFlightWindow::new(&cx.env.budgets);
+    Throttle::new(cx.env.clock.clone(), cx.moves_config.bytes_per_second, &window)
 }
 
 /// Logs the result of a move that has ended, and counts it in a metric.

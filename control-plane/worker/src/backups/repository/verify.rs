@@ -91,7 +91,8 @@ impl Chain {
             blobs.retain(|(blob, offset)| blob.len > 0 && Some(*offset) > max_verified_offset);
             max_verified_offset = blobs.iter().map(|(_, offset)| *offset).max().max(max_verified_offset);
 
-            let concurrency = Blob::chunk_concurrency(&blobs.iter().map(|(blob, _)| *blob).collect::<Vec<_>>());
+            let new_blobs: Vec<_> = blobs.iter().map(|(blob, _)| *blob).collect();
+            let concurrency = Blob::chunk_concurrency(&new_blobs, &repository.env.budgets);
             let mut reads = Vec::new();
             for (blob, offset) in blobs {
                 for index_and_len in blob.chunks() {

@@ -11,8 +11,8 @@ use super::{
     signatures::{self, BackupSignature},
 };
 use crate::limits::backups::{
-    DEDUP_BLOB_BYTES_MIN, DEDUP_BLOBS_MAX, INDEX_FILE_BYTES, INDEX_FILE_INTERVAL, PACK_FILE_BYTES, PAGE_ATTEMPTS,
-    SKIPPED_CHUNKS_MAX,
+    DEDUP_BLOB_BYTES_MIN, DEDUP_BLOBS_MAX, FILE_BYTES_MAX, FILE_BYTES_MIN, FILE_MEMORY_DIVISOR, INDEX_FILE_INTERVAL,
+    PAGE_ATTEMPTS, SKIPPED_CHUNKS_MAX,
 };
 use bulkhead_api::BackupPoint;
 use bulkhead_model::{CellId, Epoch, Timestamp};
@@ -208,6 +208,12 @@ impl<'w> Writer<'w> {
         }
     }
 
+    /// Returns the size at which a pack file or an index file is written.
+    fn file_bytes(&self) -> usize {
+        let bytes = self.repository.env.budgets.transfer_bytes / FILE_MEMORY_DIVISOR;
+        usize::try_from(bytes).unwrap_or(usize::MAX).clamp(FILE_BYTES_MIN, FILE_BYTES_MAX)
+    }
+
     /// Copies pages until the backup has caught up with the account. Fails if the cell no longer has the change feed
     /// entries that the backup needs.
     async fn run(&mut self) -> Result<BackupPoint, BackupError> {
@@ -264,7 +270,7 @@ impl<'w> Writer<'w> {
             // partly filled pack file.
             let is_index_file_due = clock.now() >= self.last_index_file_at + INDEX_FILE_INTERVAL
                 && (self.summary.pack_files.len() > pack_count_before || self.pack.is_empty());
-            if is_index_file_due || self.encrypted_pages.len() >= INDEX_FILE_BYTES {
+            if is_index_file_due || self.encrypted_pages.len() >= self.file_bytes() {
                 self.write_index_file(None).await?;
             }
 
@@ -305,7 +311,8 @@ impl<'w> Writer<'w> {
         let read = |(blob, chunk): (Blob, (u32, u32))| {
             async move { (blob, chunk, read_chunk(source.cell_client, blob.id, chunk, is_signed).await) }.boxed()
         };
-        let mut chunks = stream::iter(chunks).map(read).buffered(Blob::chunk_concurrency(&new_blobs)).boxed();
+        let concurrency = Blob::chunk_concurrency(&new_blobs, &self.repository.env.budgets);
+        let mut chunks = stream::iter(chunks).map(read).buffered(concurrency).boxed();
         let mut total_bytes = 0;
 
         while let Some((blob, (index, len), chunk)) = chunks.next().await {
@@ -331,7 +338,7 @@ impl<'w> Writer<'w> {
                 None => plaintext,
             };
             self.chain.cipher.encrypt_into(&self.repository.env.rng, &label, &plaintext, &mut self.pack);
-            if self.pack.len() >= PACK_FILE_BYTES {
+            if self.pack.len() >= self.file_bytes() {
                 self.write_pack_file().await?;
             }
 
