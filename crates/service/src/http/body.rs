@@ -1,6 +1,8 @@
 //! The body of a request as handlers see it, with timeouts and a record of how far it was read.
 
-use super::{BoxError, http2, minimum_rate::MinimumRate, timeout_stream::IdleTimeout};
+use super::{
+    BoxError, activity::Activity, body_pace::BodyPace, http2, minimum_rate::MinimumRate, timeout_stream::IdleTimeout,
+};
 use crate::env::Clock;
 use bytes::Bytes;
 use http_body::{Body, Frame, SizeHint};
@@ -57,6 +59,8 @@ pub struct RequestBody {
     stall_timeout: Duration,
     idle_timeout: IdleTimeout,
     minimum_rate: MinimumRate,
+    /// `None` on an internal listener, and once the body has ended.
+    pace: Option<Box<BodyPace>>,
 }
 
 impl RequestBody {
@@ -78,7 +82,17 @@ impl RequestBody {
         minimum_rate: MinimumRate,
     ) -> Self {
         let progress = ReadProgress(Arc::new(AtomicU8::new(if incoming.is_end_stream() { ENDED } else { 0 })));
-        Self { incoming, progress, stall_timeout, idle_timeout: IdleTimeout::new(stall_timeout), minimum_rate }
+        let idle_timeout = IdleTimeout::new(stall_timeout);
+        Self { incoming, progress, stall_timeout, idle_timeout, minimum_rate, pace: None }
+    }
+
+    /// Lets the connection count as idle while this body lags.
+    pub(super) fn reporting_lag_to(self, activity: &Activity) -> Self {
+        let can_lag = activity.is_tracked() && !self.progress.has_ended();
+        Self {
+            pace: can_lag.then(|| Box::new(BodyPace::new(activity.clone(), self.minimum_rate.clock().clone()))),
+            ..self
+        }
     }
 
     /// Wraps any HTTP body, such as bytes in memory or another server's response, so that it can be used as a request
@@ -113,6 +127,12 @@ impl Body for RequestBody {
                 }
 
                 let bytes = frame.as_ref().and_then(|frame| frame.as_ref().ok()?.data_ref()).map_or(0, Bytes::len);
+                if this.progress.has_ended() {
+                    this.pace = None;
+                } else if let Some(pace) = &mut this.pace {
+                    pace.record_bytes(bytes);
+                }
+
                 if this.minimum_rate.record_and_check_too_slow(bytes) && !this.progress.has_ended() {
                     return Poll::Ready(Some(Err(BodyError::TooSlow)));
                 }
@@ -120,6 +140,9 @@ impl Body for RequestBody {
             }
             Poll::Pending => {
                 this.minimum_rate.start_waiting();
+                if let Some(pace) = &mut this.pace {
+                    pace.record_wait(cx);
+                }
                 this.idle_timeout.poll_expired(cx).map(|()| Some(Err(BodyError::Stalled(this.stall_timeout))))
             }
         }

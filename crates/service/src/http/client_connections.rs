@@ -1,8 +1,8 @@
 //! Limits the connections of a process's public listeners, in total and for each source address.
 //!
 //! At either limit, a new connection replaces the one that has been idle for longest. A connection is idle until the
-//! headers of a request are complete, and again once the response has been sent. If none is idle, the new connection's
-//! request is answered with `503`.
+//! headers of a request are complete, while the request's body [lags](super::body_pace), and once the response has been
+//! sent. If none is idle, the new connection's request is answered with `503`.
 
 use super::{
     BoxError, ClientAddress, ListenerOptions, RequestBody,

@@ -5,7 +5,7 @@
 
 use super::{
     BoxError, ClientAddress, ListenerOptions, RequestBody, TlsVersion,
-    activity::{ActiveBody, Activity},
+    activity::{ActiveBody, Activity, ActivityStream},
     body::ReadProgress,
     erased_handler::{ErasedHandler, ResponseBody},
     http2,
@@ -194,8 +194,8 @@ pub(super) async fn serve_http1<IO>(
 {
     let peer = client.address;
     let minimum_rate = MinimumRate::new(clock.clone(), options.slow_client_lag_max, options.bytes_per_second_min);
-    let timeout_stream = TimeoutStream::new(io, options.header_timeout, options.stall_timeout, minimum_rate.clone())
-        .with_activity(client.activity.clone());
+    let io = ActivityStream { io, activity: client.activity.clone() };
+    let timeout_stream = TimeoutStream::new(io, options.header_timeout, options.stall_timeout, minimum_rate.clone());
     let service = ConnectionService {
         handler,
         client,
@@ -274,8 +274,10 @@ impl Service<Request<Incoming>> for ConnectionService {
         }
 
         let has_expect_header = expects_continue(&request);
-        let wrap_body =
-            |incoming| RequestBody::new(Either::Left(incoming), self.stall_timeout, self.minimum_rate.clone());
+        let wrap_body = |incoming| {
+            RequestBody::new(Either::Left(incoming), self.stall_timeout, self.minimum_rate.clone())
+                .reporting_lag_to(&self.client.activity)
+        };
         let request = self.client.attach_to(request.map(wrap_body));
         let progress = request.body().progress();
         let response_future = self.handler.call(request);

@@ -6,6 +6,7 @@
 
 use super::{
     BoxError, ListenerOptions, RequestBody,
+    activity::ActivityStream,
     connection::ClientInfo,
     erased_handler::{ErasedHandler, ResponseBody},
     minimum_rate::MinimumRate,
@@ -71,7 +72,7 @@ pub(super) async fn serve<IO>(
         .max_concurrent_streams(limits::HTTP2_REQUESTS_PER_CONNECTION_MAX)
         .max_header_list_size(limits::REQUEST_HEAD_BYTES_MAX as u32)
         .max_send_buffer_size(limits::CONNECTION_BUFFER_BYTES)
-        .handshake(io);
+        .handshake(ActivityStream { io, activity: client.activity.clone() });
 
     let mut connection = match timeout(options.header_timeout, handshake).await {
         Ok(Ok(connection)) => connection,
@@ -111,7 +112,6 @@ pub(super) async fn serve<IO>(
                 if let Err(error) = result {
                     tracing::debug!(server = listener_name, %peer, %error, "an answer was cut off");
                 }
-                client.activity.record_all_sent();
                 if responses.is_empty() && !is_draining {
                     timer.as_mut().reset(clock.now() + options.idle_timeout);
                 }
@@ -164,8 +164,10 @@ async fn handle_request(
 ) -> Result<(), BoxError> {
     let is_head_request = request.method() == Method::HEAD;
     let responder = Arc::new(Mutex::new(Some(responder)));
-    let request = to_http1_request(request, &responder)
-        .map(|body| RequestBody::new(Either::Right(body), options.stall_timeout, minimum_rate.clone()));
+    let request = to_http1_request(request, &responder).map(|body| {
+        RequestBody::new(Either::Right(body), options.stall_timeout, minimum_rate.clone())
+            .reporting_lag_to(&client.activity)
+    });
     let read_progress = request.body().progress();
     let client_reset =
         poll_fn(|cx| responder.lock().as_mut().map_or(Poll::Pending, |responder| responder.poll_reset(cx)));

@@ -24,6 +24,10 @@ impl MinimumRate {
         Self { clock, max_lag, bytes_per_second, waiting_since: None, lag: Duration::ZERO }
     }
 
+    pub(super) fn clock(&self) -> &Clock {
+        &self.clock
+    }
+
     /// Starts waiting for the client, unless a wait is already in progress.
     pub(super) fn start_waiting(&mut self) {
         if self.waiting_since.is_none() {

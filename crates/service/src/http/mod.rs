@@ -6,6 +6,7 @@
 
 mod activity;
 mod body;
+mod body_pace;
 mod client_connections;
 mod connection;
 mod erased_handler;

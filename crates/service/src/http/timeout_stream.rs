@@ -4,7 +4,7 @@
 //! It also passes all input to [`FramingTracker`], so that the server can reject requests whose length is ambiguous
 //! (request smuggling).
 
-use super::{activity::Activity, framing::FramingTracker, minimum_rate::MinimumRate};
+use super::{framing::FramingTracker, minimum_rate::MinimumRate};
 use crate::limits;
 use std::{
     future::Future as _,
@@ -36,7 +36,6 @@ pub(super) struct TimeoutStream<IO> {
     read_pause_timeout: IdleTimeout,
     /// The minimum rate at which the client must read responses.
     minimum_rate: MinimumRate,
-    activity: Activity,
 }
 
 impl<IO: AsyncRead + AsyncWrite + Unpin> TimeoutStream<IO> {
@@ -50,13 +49,7 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> TimeoutStream<IO> {
             allows_read_pauses: Arc::default(),
             read_pause_timeout: IdleTimeout::new(limits::READ_PAUSE_TIMEOUT),
             minimum_rate,
-            activity: Activity::default(),
         }
-    }
-
-    /// Tells `activity` whenever all output has been flushed.
-    pub(super) fn with_activity(self, activity: Activity) -> Self {
-        Self { activity, ..self }
     }
 
     /// Returns the shared flag that is set once a request with ambiguous framing has arrived.
@@ -139,9 +132,6 @@ impl<IO: AsyncWrite + Unpin> AsyncWrite for TimeoutStream<IO> {
     fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<std::io::Result<()>> {
         let this = self.get_mut();
         let flush_result = Pin::new(&mut this.io).poll_flush(cx);
-        if flush_result.is_ready() {
-            this.activity.record_all_sent();
-        }
         this.check_stall(cx, flush_result)
     }
 

@@ -1,7 +1,10 @@
 //! Tests of the HTTP/2 server, with an `h2` client connected through an in-memory pipe.
 
 use super::*;
-use crate::{Env, http::ClientAddress};
+use crate::{
+    Env,
+    http::{ClientAddress, activity::Activity},
+};
 use axum::{
     Router,
     body::Body as AxumBody,
@@ -11,6 +14,7 @@ use axum::{
 use h2::client::{ResponseFuture, SendRequest};
 use http_body_util::BodyExt as _;
 use std::time::Duration;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 const TEST_STALL_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -171,4 +175,30 @@ async fn failed_response_body_resets_the_stream() {
     let (response, _) = send_request(&mut sender, Method::GET, "/broken");
     let error = read_body(response).await.expect_err("the response body fails");
     assert_eq!(error.reason(), Some(Reason::INTERNAL_ERROR));
+}
+
+#[tokio::test(start_paused = true)]
+async fn connection_is_busy_until_its_last_response_has_been_written() {
+    const RESPONSE_BYTES: usize = 20_000;
+    let (mut client_io, server_io) = tokio::io::duplex(1024);
+    let activity = Activity::tracked();
+    let client =
+        ClientInfo { activity: activity.clone(), ..ClientInfo::new(ClientAddress(([127, 0, 0, 1], 1).into()), None) };
+    let handler = ErasedHandler::new(Router::new().route("/", get(|| async { vec![b'a'; RESPONSE_BYTES] })));
+    let env = Env::for_tests(1);
+    let clock = env.clock.clone();
+    env.tasks.spawn("server", async move {
+        serve(server_io, client, handler, &ListenerOptions::new("test"), &clock, &CancellationToken::new()).await;
+    });
+
+    // The preface, empty settings, and `GET https://h/`. An `h2` client would read the response by itself.
+    let request =
+        b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0\0\0\x06\x01\x05\0\0\0\x01\x82\x87\x84\x01\x01h";
+    client_io.write_all(request).await.expect("an open connection");
+    sleep(Duration::from_secs(1)).await;
+    assert_eq!(activity.idle_since(), None);
+
+    let mut received = Vec::new();
+    assert!(timeout(Duration::from_secs(1), client_io.read_to_end(&mut received)).await.is_err());
+    assert!(received.len() > RESPONSE_BYTES && activity.idle_since().is_some());
 }
