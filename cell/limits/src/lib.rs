@@ -22,6 +22,7 @@ mod quarantine;
 pub mod queue_maintenance;
 pub mod queue_requests;
 pub mod queues;
+pub mod restrictions;
 mod s3;
 pub mod sns;
 pub mod space;

@@ -77,9 +77,33 @@ fn normalize(name: &str) -> Cow<'_, str> {
         name.into()
     } else if name.bytes().all(|byte| byte.is_ascii_digit()) {
         format!("arn:aws:iam::{name}:root").into()
-    } else {
+    } else if name.bytes().any(|byte| byte.is_ascii_uppercase()) {
         name.to_ascii_lowercase().into()
+    } else {
+        name.into()
     }
+}
+
+/// The text before the first character that may begin a wildcard or a variable.
+pub fn literal_prefix(pattern: &str) -> &str {
+    &pattern[..pattern.bytes().position(|byte| matches!(byte, b'*' | b'?' | b'$')).unwrap_or(pattern.len())]
+}
+
+pub fn is_literal_or_prefix(pattern: &str) -> bool {
+    matches!(&pattern[literal_prefix(pattern).len()..], "" | "*")
+}
+
+/// Returns bytes in lower case with which every value begins that the list covers.
+pub fn common_prefix(value_list: &Value) -> Vec<u8> {
+    let prefixes = list_elements(value_list).iter().map(|value| {
+        let name = value.as_str().map(normalize).unwrap_or_default();
+        literal_prefix(&name).as_bytes().to_ascii_lowercase()
+    });
+    let common = prefixes.reduce(|mut common, prefix| {
+        common.truncate(common.iter().zip(&prefix).take_while(|(first, second)| first == second).count());
+        common
+    });
+    common.unwrap_or_default()
 }
 
 /// Returns the id of a user or role, given the pair `["ARN", "ARN ID"]` as which it is stored. The id stays the same
@@ -112,12 +136,15 @@ pub fn union_values(first: &Value, other: &Value) -> Value {
 /// policy edit that only widens a statement is not recorded as a restriction, so the result of several such edits must
 /// still cover the original statement.
 pub fn pattern_covers(wide: &str, narrow: &str) -> bool {
+    if let Some(prefix) = wide.strip_suffix('*').filter(|_| is_literal_or_prefix(wide)) {
+        return narrow.starts_with(prefix);
+    }
     if wide == narrow || !wide.contains(['*', '?']) {
         return wide == narrow;
     }
 
     // Most pairs differ before the first wildcard or after the last, which can be tested without splitting them.
-    let (literal_start, wide) = wide.split_at(wide.find(['*', '?', '$']).unwrap_or(0));
+    let (literal_start, wide) = wide.split_at(literal_prefix(wide).len());
     let literal_end = wide.rsplit(['*', '?', '}']).next().unwrap_or_default();
     narrow.strip_prefix(literal_start).is_some_and(|narrow| narrow.ends_with(literal_end) && tokens_cover(wide, narrow))
 }
@@ -160,6 +187,12 @@ pub fn add_overlap_patterns(patterns: &mut Value, others: &Value) {
 /// Returns patterns that match only values which both arguments match, or none if one argument includes the other. The
 /// result may not cover all common values.
 fn overlap_patterns(pattern: &str, other: &str) -> Vec<String> {
+    let [prefix, other_prefix] = [pattern, other].map(literal_prefix);
+    let may_overlap = prefix.starts_with(other_prefix) || other_prefix.starts_with(prefix);
+    if !may_overlap || pattern_covers(pattern, other) || pattern_covers(other, pattern) {
+        return Vec::new();
+    }
+
     let separators = [':', '/'];
     let segments = pattern.split_inclusive(separators).zip(other.split_inclusive(separators));
     let mut candidates = vec![
@@ -177,8 +210,7 @@ fn overlap_patterns(pattern: &str, other: &str) -> Vec<String> {
         candidates.extend(parts.map(|((start, _), (_, end))| format!("{start}*{end}")));
     }
 
-    let is_nested = pattern_covers(pattern, other) || pattern_covers(other, pattern);
-    candidates.retain(|part| !is_nested && pattern_covers(pattern, part) && pattern_covers(other, part));
+    candidates.retain(|part| pattern_covers(pattern, part) && pattern_covers(other, part));
     candidates
 }
 

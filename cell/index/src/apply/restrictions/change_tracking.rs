@@ -153,8 +153,9 @@ pub fn derive_restrictions(transaction: &mut Transaction<'_>, change_source: Cha
     {
         let now = super::imposition_time(transaction, account)?;
         let epoch = restrictions::epoch_for_new_restrictions(transaction.view_before_command(), account)?;
+        let cell_format = transaction.cell_format;
         update(transaction, account, |account_restrictions| {
-            withdrawals::record_changes(account_restrictions, &changes, now);
+            withdrawals::record_changes(account_restrictions, &changes, now, cell_format);
             if let Some(values) = referenced_tags.remove(&account).filter(|values| !values.is_empty()) {
                 record_existing_tags(account_restrictions, values, now);
             }
@@ -407,7 +408,11 @@ fn grant_and_denial_changes<'r>(
         )?);
     }
 
-    changes.extend(withdrawals::diff(&old_filter.observed_restrictions, &new_filter.observed_restrictions));
+    changes.extend(withdrawals::diff(
+        &old_filter.observed_restrictions,
+        &new_filter.observed_restrictions,
+        transaction.cell_format,
+    ));
     changes.extend(revocations::session_duration_revocation(&changes));
     if has_only_created_resources && is_missing_changes {
         // Keep the entries for the new resource's initial attributes (such as tags), except those of principals.
@@ -622,7 +627,7 @@ fn inherited_denial_changes(
         }
     }
 
-    Ok(withdrawals::diff(&old_filter.observed_restrictions, &new_filter.observed_restrictions))
+    Ok(withdrawals::diff(&old_filter.observed_restrictions, &new_filter.observed_restrictions, transaction.cell_format))
 }
 
 /// Returns whether the command deletes the bucket, queue or KMS key that the row belongs to. Such a deletion does not

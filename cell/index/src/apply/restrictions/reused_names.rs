@@ -88,7 +88,8 @@ pub(super) fn withdraw_predecessor_grants(
                 )?;
             }
 
-            changes.extend(withdrawals::diff(&[grant].into(), &default_settings_filter.observed_restrictions));
+            let default_grants = &default_settings_filter.observed_restrictions;
+            changes.extend(withdrawals::diff(&[grant].into(), default_grants, transaction.cell_format));
         }
     }
 

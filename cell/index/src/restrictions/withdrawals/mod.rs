@@ -10,6 +10,8 @@
 //! - The withdrawal of all grants of a kind has a separate entry for each exception. If the withdrawal is repeated, its
 //!   earlier exceptions no longer apply. A statement that was removed entirely can later get such exceptions too.
 
+mod budget;
+
 use super::{
     attributes::RESOURCE_TAGS_SUFFIX,
     inherited::StatementSource,
@@ -18,6 +20,7 @@ use super::{
         WILDCARD_PREFIX, allows_part_of, canonical_text, grant_covers, intersection, parse_grant, parts_not_in,
     },
 };
+use budget::{ComparisonBudget, ParsedGrant, RelatedGrants};
 use bulkhead_model::{
     Timestamp,
     restrictions::{Restriction, Restrictions},
@@ -34,11 +37,20 @@ const EXAMINED_PARTS_MAX: usize = 1024;
 
 /// Returns the restrictions to impose (true) or lift (false) when the grants and denials in `before` are replaced with
 /// those in `after`. In both sets, a grant is represented by the `RevokedGrant` entry that would withdraw it.
-pub fn diff(before: &BTreeSet<Restriction>, after: &BTreeSet<Restriction>) -> Vec<(Restriction, bool)> {
+pub fn diff(
+    before: &BTreeSet<Restriction>,
+    after: &BTreeSet<Restriction>,
+    cell_format: u8,
+) -> Vec<(Restriction, bool)> {
     let mut remaining_grants = BTreeMap::<_, Vec<_>>::new();
+    let mut new_grants = BTreeMap::<_, BTreeSet<_>>::new();
     for restriction in after {
         if let Restriction::RevokedGrant { scope, description } = restriction {
-            remaining_grants.entry(scope).or_default().push((description, parse_grant(description)));
+            remaining_grants.entry(scope).or_default().push(ParsedGrant::new(description));
+            new_grants
+                .entry(scope)
+                .or_default()
+                .extend((!before.contains(restriction)).then_some(description.as_str()));
         }
     }
 
@@ -65,40 +77,40 @@ pub fn diff(before: &BTreeSet<Restriction>, after: &BTreeSet<Restriction>) -> Ve
         before.intersection(after).filter(is_of_changed_identity).map(|restriction| (restriction.clone(), true)),
     );
 
+    let mut budget = ComparisonBudget::for_format(cell_format);
     for removed_restriction in before.difference(after) {
         let Restriction::RevokedGrant { scope, description: withdrawn_text } = removed_restriction else {
             changes.push((removed_restriction.clone(), false));
             continue;
         };
 
-        let grant = parse_grant(withdrawn_text);
-        let other_grants = || remaining_grants.get(scope).into_iter().flatten();
+        let withdrawn = ParsedGrant::new(withdrawn_text);
+        let grant = &withdrawn.value;
+        let other_grants = remaining_grants.get(scope).map_or(&[][..], Vec::as_slice);
+        let RelatedGrants { grants: related_grants, may_compare } = budget.related_grants(&withdrawn, other_grants);
+
         // A statement that was replaced with a wider one withdraws nothing. If only a statement that already existed
         // covers it, record the withdrawal anyway, because another cell may have removed that statement.
-        let is_new = |description: &str| {
-            !before.contains(&Restriction::RevokedGrant { scope: scope.clone(), description: description.into() })
-        };
-        if other_grants().any(|(description, other)| grant_covers(other, &grant) && is_new(description)) {
+        let is_new = |other: &ParsedGrant<'_>| new_grants.get(scope).is_some_and(|texts| texts.contains(other.text));
+        if may_compare && related_grants.iter().any(|other| is_new(other) && grant_covers(&other.value, grant)) {
             continue;
         }
 
         changes.push((removed_restriction.clone(), true));
-        let overlapping_grants = other_grants().filter(|(_, other)| {
-            grant_covers(&grant, other) || grant_covers(other, &grant) || !intersection(other, &grant).is_empty()
-        });
-        let mut kept_grant_texts: Vec<_> = overlapping_grants.map(|(description, _)| description.as_str()).collect();
+        let overlaps = |other: &Value| {
+            grant_covers(grant, other) || grant_covers(other, grant) || !intersection(other, grant).is_empty()
+        };
+        let overlapping_grants = related_grants.iter().filter(|other| !may_compare || overlaps(&other.value));
+        let mut kept_grant_texts: Vec<_> = overlapping_grants.map(|other| other.text).collect();
 
         // For queues and topics, record every new statement as still allowed, even without a provable overlap with the
         // withdrawn one. Any of them may allow the same buckets and topics to send messages.
         if grant.is_object() && (scope.starts_with("queue ") || scope.starts_with("topic ")) {
-            kept_grant_texts.extend(
-                other_grants()
-                    .filter(|(description, other)| other.is_object() && is_new(description))
-                    .map(|(description, _)| description.as_str()),
-            );
+            let new_statements = other_grants.iter().filter(|other| other.value.is_object() && is_new(other));
+            kept_grant_texts.extend(new_statements.map(|other| other.text));
         }
 
-        if is_concrete_statement(&grant) {
+        if is_concrete_statement(grant) {
             changes.push((
                 statement_withdrawal(scope, withdrawn_text, kept_grant_texts.into_iter().map(String::from)),
                 true,
@@ -118,7 +130,12 @@ pub fn diff(before: &BTreeSet<Restriction>, after: &BTreeSet<Restriction>) -> Ve
 /// Applies `changes`, which are the restrictions to impose (true) or lift (false). A new statement is also recorded as
 /// an exception to the earlier removal of any statement that it overlaps, because tenants often edit a policy by
 /// deleting it and setting another.
-pub fn record_changes(restrictions: &mut Restrictions, changes: &[(Restriction, bool)], now: Timestamp) {
+pub fn record_changes(
+    restrictions: &mut Restrictions,
+    changes: &[(Restriction, bool)],
+    now: Timestamp,
+    cell_format: u8,
+) {
     let mut added_grants = BTreeMap::<_, Vec<_>>::new();
     for (restriction, is_imposed) in changes {
         restrictions.set(restriction.clone(), *is_imposed, now);
@@ -129,7 +146,7 @@ pub fn record_changes(restrictions: &mut Restrictions, changes: &[(Restriction, 
         }
 
         if let (Restriction::RevokedGrant { scope, description }, false) = (restriction, is_imposed) {
-            added_grants.entry(scope).or_default().push((description, parse_grant(description)));
+            added_grants.entry(scope).or_default().push(ParsedGrant::new(description));
         }
     }
 
@@ -142,18 +159,21 @@ pub fn record_changes(restrictions: &mut Restrictions, changes: &[(Restriction, 
     });
     Vec::from_iter(replaced_withdrawals.cloned()).into_iter().for_each(|restriction| restrictions.lift(restriction));
 
+    let closed_removals = removals_with_withdrawn_replacement(restrictions);
+    let mut budget = ComparisonBudget::for_format(cell_format);
     let mut exceptions = Vec::new();
     for restriction in restrictions.imposed() {
         if let Restriction::StillAllowedPart { scope, revoked_grant: withdrawn_text, description } = restriction
             && let Some(scope_grants) = added_grants.get(scope).filter(|_| description == NO_KEPT_STATEMENTS)
+            && !closed_removals.contains(&(scope, withdrawn_text))
         {
-            let grant = parse_grant(withdrawn_text);
-            let parts = scope_grants
+            let withdrawn = ParsedGrant::new(withdrawn_text);
+            let RelatedGrants { grants, may_compare } = budget.related_grants(&withdrawn, scope_grants);
+            let parts = grants
                 .iter()
-                .filter(|(_, other)| !intersection(&grant, other).is_empty())
+                .filter(|other| !may_compare || !intersection(&withdrawn.value, &other.value).is_empty())
                 .take(REPLACEMENT_STATEMENTS_MAX);
-            let parts = parts.filter(|_| has_no_withdrawn_replacement(restrictions, scope, withdrawn_text));
-            exceptions.extend(parts.map(|(description, _)| still_allowed_part(scope, withdrawn_text, description)));
+            exceptions.extend(parts.map(|part| still_allowed_part(scope, withdrawn_text, part.text)));
         }
     }
 
@@ -165,20 +185,28 @@ pub fn record_changes(restrictions: &mut Restrictions, changes: &[(Restriction, 
                 .get(scope)
                 .filter(|_| wildcard.starts_with(WILDCARD_PREFIX) && !scope.ends_with(RESOURCE_TAGS_SUFFIX))
         {
-            let covered_grants = scope_grants.iter().filter(|(_, grant)| grant_covers(&parse_grant(wildcard), grant));
-            exceptions.extend(covered_grants.map(|(description, _)| still_allowed_part(scope, wildcard, description)));
+            let wildcard_grant = parse_grant(wildcard);
+            let covered_grants = scope_grants.iter().filter(|grant| grant_covers(&wildcard_grant, &grant.value));
+            exceptions.extend(covered_grants.map(|grant| still_allowed_part(scope, wildcard, grant.text)));
         }
     }
 
     exceptions.into_iter().for_each(|part| restrictions.impose(part, now));
 }
 
-/// Whether none of the statements that replaced this removed statement has been withdrawn in turn. Only such removals
-/// get new exceptions, because repeated edits would otherwise add a quadratic number of entries.
-fn has_no_withdrawn_replacement(restrictions: &Restrictions, scope: &str, statement: &str) -> bool {
-    replacement_statements(restrictions, scope, statement).all(|description| {
-        restrictions.is_imposed(&Restriction::RevokedGrant { scope: scope.into(), description }) != Some(true)
-    })
+/// Returns the scope and text of each removed statement whose replacement has been withdrawn in turn. Such removals get
+/// no new exceptions, because repeated edits would otherwise add a quadratic number of entries.
+fn removals_with_withdrawn_replacement(restrictions: &Restrictions) -> BTreeSet<(&String, &String)> {
+    let mut removals = BTreeSet::new();
+    for restriction in restrictions.imposed() {
+        if let Restriction::StillAllowedPart { scope, revoked_grant, description } = restriction
+            && description.starts_with('{')
+        {
+            let withdrawal = Restriction::RevokedGrant { scope: scope.clone(), description: description.clone() };
+            removals.extend((restrictions.is_imposed(&withdrawal) == Some(true)).then_some((scope, revoked_grant)));
+        }
+    }
+    removals
 }
 
 /// Returns the statements that were recorded as exceptions to the removal of `statement`.

@@ -3,6 +3,7 @@
 #![expect(clippy::disallowed_methods, reason = "the `json!` macro calls `unwrap`")]
 
 use super::*;
+use crate::format::{V15, V16};
 use serde_json::json;
 
 /// Records each edit in `history`, and returns the parts of the first statement that a recovery would keep.
@@ -20,6 +21,12 @@ fn parts_kept_after_edits(history: &[&Value]) -> Vec<Value> {
 }
 
 fn record_edits(policies: &[Vec<Value>], start_time: u64) -> Restrictions {
+    let restrictions = record_edits_in_format(policies, start_time, V16);
+    assert_eq!(restrictions, record_edits_in_format(policies, start_time, V15), "the budget suffices");
+    restrictions
+}
+
+fn record_edits_in_format(policies: &[Vec<Value>], start_time: u64, format: u8) -> Restrictions {
     let grants = |policy: &[Value]| {
         policy
             .iter()
@@ -29,7 +36,8 @@ fn record_edits(policies: &[Vec<Value>], start_time: u64) -> Restrictions {
 
     let mut restrictions = Restrictions::default();
     for (time_ms, pair) in (start_time..).zip(policies.windows(2)) {
-        record_changes(&mut restrictions, &diff(&grants(&pair[0]), &grants(&pair[1])), Timestamp(time_ms));
+        let changes = diff(&grants(&pair[0]), &grants(&pair[1]), format);
+        record_changes(&mut restrictions, &changes, Timestamp(time_ms), format);
     }
     restrictions
 }
@@ -203,4 +211,49 @@ fn statement_without_provable_common_part_is_dropped() {
     ] {
         assert!(parts_kept_after_edits(&[&before, &after]).is_empty(), "{before} was replaced with {after}");
     }
+}
+
+#[test]
+fn edit_of_every_statement_in_a_long_policy_is_compared_exactly() {
+    let policy = |actions: &[&str]| {
+        let statement =
+            |n| json!({ "Effect": "Allow", "Action": actions, "Resource": format!("arn:aws:s3:::b/team-{n}/*") });
+        Vec::from_iter((0..200).map(statement))
+    };
+    let policies = [policy(&["s3:GetObject", "s3:PutObject"]), policy(&["s3:GetObject"])];
+    assert_eq!(apply_restrictions(&policies[0][199..], &record_edits(&policies, 1)), policies[1][199..]);
+}
+
+#[test]
+fn statement_that_is_too_costly_to_compare_keeps_its_replacement_uncompared() {
+    let statement = |action: &str| {
+        let resources = Vec::from_iter((0..100).map(|n| format!("arn:aws:s3:::b/*{n}*")));
+        vec![json!({ "Effect": "Allow", "Action": action, "Resource": resources })]
+    };
+    let policies = [statement("s3:GetObject"), statement("s3:PutObject")];
+
+    for (format, expected_kept_count) in [(V15, 0), (V16, 1)] {
+        let restrictions = record_edits_in_format(&policies, 1, format);
+        assert_eq!(Withdrawals::new(&restrictions).still_allowed_statements("a").count(), expected_kept_count);
+        assert!(apply_restrictions(&policies[0], &restrictions).is_empty(), "the old action stays withdrawn");
+    }
+}
+
+#[test]
+fn statements_beyond_the_budget_are_withdrawn_with_few_kept_statements() {
+    let policy = |action: &str| {
+        let statement = |n| {
+            let resources = Vec::from_iter((0..100).map(|m| format!("arn:aws:s3:::b/*{n}-{m}*")));
+            json!({ "Effect": "Allow", "Action": action, "Resource": resources })
+        };
+        Vec::from_iter((0..8).map(statement))
+    };
+    let policies = [policy("s3:GetObject"), policy("s3:PutObject")];
+
+    let restrictions = record_edits_in_format(&policies, 1, V16);
+    let withdrawals = Withdrawals::new(&restrictions);
+    assert!(policies[0].iter().all(|statement| withdrawals.is_withdrawn("a", statement)));
+
+    let kept_bytes: usize = withdrawals.still_allowed_statements("a").map(|statement| statement.len()).sum();
+    assert!((1..=2 * bulkhead_cell_limits::restrictions::UNCOMPARED_BYTES_MAX).contains(&kept_bytes), "{kept_bytes}");
 }
