@@ -223,7 +223,7 @@ impl Key {
 
     /// The size of the longest value that a request can have for this key.
     pub(crate) fn value_bytes_max(&self) -> usize {
-        if self.tag_name().is_some() || self.value_count_max() > 1 {
+        if self.tag_name().is_some() || matches!(self, Self::Claim { .. }) || self.value_count_max() > 1 {
             TAG_VALUE_BYTES_MAX
         } else if matches!(self, Self::Username | Self::RoleSessionName | Self::SourceIdentity) {
             USER_NAME_BYTES_MAX
@@ -236,7 +236,12 @@ impl Key {
 
     /// The most values that a request can have for this key.
     pub(crate) fn value_count_max(&self) -> u64 {
-        let is_list = matches!(self, Self::Tag(..) | Self::Claim { .. }) || self.value_type() == ValueType::TextList;
+        let is_list = match self {
+            // A principal cannot have tags whose keys differ only in case.
+            Self::Tag(owner, _) => *owner != TagOwner::Principal,
+            Self::Claim { claim, .. } => claim != "sub",
+            other => other.value_type() == ValueType::TextList,
+        };
         if is_list { VALUES_PER_KEY_MAX } else { 1 }
     }
 

@@ -39,3 +39,47 @@ pub(crate) const STEPS_PER_SCANNED_BYTE: u64 = 3;
 /// One pass over a set of positions in a text, in addition to a step for every [`POSITIONS_PER_STEP`].
 pub(crate) const STEPS_PER_PASS: u64 = 4;
 pub(crate) const POSITIONS_PER_STEP: usize = 128;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::Policy;
+
+    fn document(statement: &str, element: &str, count: usize) -> String {
+        let list = Vec::from_iter((0..count).map(|number| format!("{:?}", element.replace('#', &number.to_string()))));
+        let statement = statement.replace("LIST", &list.join(","));
+        format!(r#"{{"Version":"2012-10-17","Statement":{{"Effect":"Allow",{statement}}}}}"#)
+    }
+
+    fn condition(start: &str, operator: &str, key: &str) -> String {
+        format!(r#"{start},"Condition":{{"{operator}":{{"{key}":[LIST]}}}}"#)
+    }
+
+    #[test]
+    fn common_bucket_policies_are_accepted_with_long_lists() {
+        let start = r#""Principal":"*","Action":"s3:*","Resource":["arn:aws:s3:::b","arn:aws:s3:::b/*"]"#;
+        let resources = r#""Principal":"*","Action":"s3:GetObject","Resource":[LIST]"#.to_owned();
+        for (statement, element, count) in [
+            (resources.clone(), "arn:aws:s3:::b/team-#/${aws:username}/*", 400),
+            (resources, "arn:aws:s3:::b/*/project-#/*", 400),
+            (condition(start, "IpAddress", "aws:SourceIp"), "2001:db8:#::/48", 1_000),
+            (condition(start, "StringLike", "s3:prefix"), "home/team-#/${aws:username}/*", 400),
+            (condition(start, "StringLike", "aws:Referer"), "https://www.example-#.com/*", 500),
+            (condition(start, "StringLike", "aws:Referer"), "https://*.example-#.com/*", 30),
+            (condition(start, "ArnLike", "aws:PrincipalArn"), "arn:aws:iam::*:role/team-#-*", 400),
+            (condition(start, "StringEquals", "aws:PrincipalTag/team"), "team-#", 1_000),
+            (condition(start, "ForAllValues:StringEquals", "s3:RequestObjectTagKeys"), "key-#", 50),
+        ] {
+            let policy = Policy::for_bucket(&document(&statement, element, count), "b").expect(element);
+            assert!(policy.steps_max() <= POLICY_STEPS_MAX, "{element}: {}", policy.steps_max());
+        }
+    }
+
+    #[test]
+    fn trust_policy_can_list_many_repositories() {
+        let start = r#""Action":"sts:AssumeRoleWithWebIdentity",
+            "Principal":{"Federated":"arn:aws:iam::100000000000:oidc-provider/ci.example"}"#;
+        let text = document(&condition(start, "StringLike", "ci.example:sub"), "repo:org-#/*:ref:refs/tags/*", 50);
+        assert_eq!(Policy::for_role_trust(&text).expect("valid").check_rules_for_new_policy(), Ok(()));
+    }
+}
