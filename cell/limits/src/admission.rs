@@ -32,9 +32,15 @@ pub const PARTS_COMPLETED_PER_UNIT: u64 = 4;
 pub const STEPS_PER_UNIT: u64 = 100_000;
 /// The steps of parsing one byte of a document.
 pub const STEPS_PER_DOCUMENT_BYTE: u64 = 10;
-/// The steps for each pair of bytes in a bucket's new and previous policies. Every replica compares each statement of
-/// one with each of the other.
+/// The steps of reading one byte of a stored policy and looking it up among the parsed ones, and of parsing it.
+pub const STEPS_PER_CACHED_POLICY_BYTE: u64 = 1;
+pub const STEPS_PER_PARSED_POLICY_BYTE: u64 = 50;
+/// The steps for each pair of bytes in a new and a previous policy or list of rules. Every replica compares each
+/// statement of one with each of the other, up to a [bound](crate::restrictions) that takes about the second number.
 pub const STEPS_PER_POLICY_BYTE_PAIR: u64 = 2;
+pub const POLICY_COMPARISON_STEPS_MAX: u64 = 200_000_000;
+/// The steps of passing a deleted key that the storage engine has not yet removed.
+pub const STEPS_PER_SKIPPED_DELETION: u64 = 250;
 /// The steps of reading and testing a lifecycle rule, a CORS rule, or one tag, origin or header in such a rule.
 pub const STEPS_PER_RULE_ITEM: u64 = 100;
 /// The steps of comparing one requested header with one that a CORS rule allows.

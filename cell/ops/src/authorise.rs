@@ -231,10 +231,9 @@ pub fn evaluate<R: StateReader>(
         return Err(OpError::KeyTooLong { len, max: KEY_BYTES_MAX });
     }
 
-    caller.charge_steps(access.policy.as_ref().map_or(0, |text| text.len() as u64));
-    let policy =
-        access.policy.as_deref().map(|text| caller.requester.policy_cache.bucket_policy(text, resource.bucket));
-    let policy = policy.transpose()?;
+    let load_policy = |text| caller.requester.policy_cache.bucket_policy_and_steps(text, resource.bucket);
+    let (policy, loading_steps) = access.policy.as_deref().map(load_policy).transpose()?.unzip();
+    caller.charge_steps(loading_steps.unwrap_or(0));
     let identity_policies: Vec<&Policy> =
         caller.requester.caller_policies.identity_policies.iter().map(Arc::as_ref).collect();
     let policies = caller.requester.caller_policies.with_resource_policy(&identity_policies, policy.as_deref());

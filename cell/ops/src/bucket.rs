@@ -8,6 +8,7 @@
 use super::{
     Caller, NodeContext, OpError,
     authorise::{AccessVerdict, Resource, authorise, authorise_acl, authorise_action, authorise_attributes, evaluate},
+    configuration_cost,
     data_keys::ObjectLocation,
 };
 use bulkhead_cell_index::{
@@ -150,7 +151,10 @@ impl WriteTarget {
         deadline: Instant,
         build_command: impl Fn(BucketId) -> Command,
     ) -> Result<CommandResponse, OpError> {
-        let first_result = node.execute(caller, request_id, build_command(self.bucket.id), deadline).await;
+        let command = build_command(self.bucket.id);
+        configuration_cost::charge_bucket_command(node, caller, &self.bucket, &command)?;
+
+        let first_result = node.execute(caller, request_id, command, deadline).await;
         let first_result = first_result.map_err(|error| self.translate_condition_error(error));
         if self.is_from_linearizable_view || !matches!(first_result, Err(OpError::Rejected(Rejection::NoSuchBucket))) {
             return first_result;

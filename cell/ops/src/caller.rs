@@ -4,6 +4,7 @@
 use super::{OpError, denial::PolicySource, identities::attributes::CallerAttributes, policies::PolicyCache};
 use bulkhead_cell_admission::{AdmissionPermit, AdmittedRequest, cost::Cost};
 use bulkhead_cell_index::bucket_import::VersionOrigin;
+use bulkhead_cell_limits::{POLICY_COMPARISON_STEPS_MAX, STEPS_PER_POLICY_BYTE_PAIR};
 use bulkhead_model::{AccessKeyId, AccountId, Epoch, RequestId, Timestamp};
 use bulkhead_policy::{ConditionValueList, ConditionValueSource, Identity, Key, NoConditionValues, Policies, Policy};
 use bulkhead_s3::Call;
@@ -26,6 +27,8 @@ pub struct CallerPolicies {
     pub wants_denial_explanations: bool,
     /// The request that pays for evaluating the policies, even in steps that are not admitted separately.
     pub payer: Option<Arc<AdmittedRequest>>,
+    /// The steps of loading `identity_policies`, which happens before the request is admitted.
+    pub loading_steps: u64,
 }
 
 /// An access key that no credentials obtained with it may outlive.
@@ -228,6 +231,13 @@ impl Caller {
     /// Charges the account for work that the call has done, in steps of about a nanosecond.
     pub fn charge_steps(&self, steps: u64) {
         self.requester.record_steps(steps);
+    }
+
+    /// Charges the account for the index's comparison of a new policy or list of rules with the previous one.
+    pub fn charge_comparison(&self, new_bytes: usize, previous_bytes: usize) {
+        // After a deletion, the new document is compared with the deleted one, whose size is not known here.
+        let byte_pairs = new_bytes as u64 * new_bytes.max(previous_bytes) as u64;
+        self.charge_steps((byte_pairs * STEPS_PER_POLICY_BYTE_PAIR).min(POLICY_COMPARISON_STEPS_MAX));
     }
 
     /// Runs `work`, which is one item of a long loop. Lets other tasks run afterwards if it was charged a unit.

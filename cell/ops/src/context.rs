@@ -22,13 +22,14 @@ use bulkhead_cell_index::{
     traffic::TrafficRecorder,
     view::IndexView,
 };
-use bulkhead_cell_limits::{CHUNK_TIMEOUT, COMMIT_TIMEOUT};
+use bulkhead_cell_limits::{CHUNK_TIMEOUT, COMMIT_TIMEOUT, STEPS_PER_SKIPPED_DELETION};
 use bulkhead_model::{
     AccountId, Epoch, RequestId,
     blueprint::{Capacity, NodeSizes},
     raw_space::RawSpaceBudget,
     settings::READ_LEASES,
 };
+use bulkhead_raft_store::count_skipped_deletions;
 use bulkhead_service::{Env, settings::LiveSettings};
 use std::sync::Arc;
 use tokio::time::Instant;
@@ -356,6 +357,22 @@ pub(super) fn recorded_outcome(
 /// Returns the error for a response whose type does not match the command that was submitted.
 pub(super) fn unexpected_response_error(response: &CommandResponse) -> OpError {
     OpError::OutcomeUnknown(format!("unexpected result from the index: {response:?}"))
+}
+
+/// Like [`run_blocking`], and charges the caller for the deleted keys that the listing steps over.
+pub(super) async fn run_listing<T: Send + 'static>(
+    node: &NodeContext,
+    caller: &Caller,
+    list: impl FnOnce() -> Result<T, OpError> + Send + 'static,
+) -> Result<T, OpError> {
+    // Charge on the blocking thread, which finishes even if the client disconnects.
+    let caller = caller.clone();
+    let list_and_charge = move || {
+        let (page, skipped_count) = count_skipped_deletions(list);
+        caller.charge_steps(skipped_count * STEPS_PER_SKIPPED_DELETION);
+        page
+    };
+    run_blocking(node, list_and_charge).await
 }
 
 /// Runs a possibly slow read of the index on the blocking pool.

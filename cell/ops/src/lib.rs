@@ -84,6 +84,7 @@ pub mod version_id;
 
 mod account_key;
 mod acls;
+mod configuration_cost;
 mod context;
 pub mod point_in_time;
 mod raw_space;

@@ -3,7 +3,7 @@
 
 use super::{
     Caller, NodeContext, OpError, bucket,
-    context::run_blocking,
+    context::run_listing,
     list_objects::{self, Request},
     point_in_time,
 };
@@ -73,7 +73,7 @@ pub async fn run(node: &NodeContext, caller: &Caller, request: Request) -> Resul
         id: Some(live_bucket.id),
         as_of: readable_period.earliest,
     };
-    run_blocking(node, move || {
+    run_listing(node, caller, move || {
         let delimiter = delimiter.as_deref();
         let after = after.as_deref();
         let query = ListQuery { prefix: &prefix, delimiter, after, max_keys: entries_max.min(LIST_KEYS_MAX) };

@@ -1,6 +1,6 @@
 //! ListMultipartUploads: the uploads of a bucket in the order of their keys, then of their ids.
 
-use super::{Caller, NodeContext, OpError, Owner, bucket, context::run_blocking};
+use super::{Caller, NodeContext, OpError, Owner, bucket, context::run_listing};
 use bulkhead_cell_index::{
     list::{ListedUpload, UploadPageMarker, UploadsPage, UploadsQuery},
     record::{ChecksumAlgorithm, ChecksumKind, UploadId},
@@ -49,7 +49,7 @@ pub async fn run(node: &NodeContext, caller: &Caller, request: Request) -> Resul
     let view = node.linearizable_view(caller).await?;
     let bucket = bucket::find_and_authorise(&view, caller, Call::ListMultipartUploads, &request.bucket)?;
     let owner = Owner::load(&view, bucket.owner)?;
-    let page = run_blocking(node, move || {
+    let page = run_listing(node, caller, move || {
         let query = UploadsQuery {
             prefix: &request.prefix,
             delimiter: request.delimiter.as_deref(),

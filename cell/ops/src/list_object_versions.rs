@@ -1,7 +1,7 @@
 //! ListObjectVersions: returns one page of a bucket's versions and delete markers, ordered by key and then from newest
 //! to oldest.
 
-use super::{Caller, NodeContext, OpError, Owner, bucket, context::run_blocking};
+use super::{Caller, NodeContext, OpError, Owner, bucket, context::run_listing};
 use bulkhead_cell_index::{
     list::{VersionsPage, VersionsQuery},
     version::ClientVersionId,
@@ -38,7 +38,7 @@ pub async fn run(node: &NodeContext, caller: &Caller, request: Request) -> Resul
     let owner = Owner::load(&view, bucket.owner)?;
 
     // Run the listing on a blocking thread, because it reads from disk for each key.
-    let page = run_blocking(node, move || {
+    let page = run_listing(node, caller, move || {
         let query = VersionsQuery {
             prefix: &request.prefix,
             delimiter: request.delimiter.as_deref(),

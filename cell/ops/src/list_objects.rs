@@ -1,6 +1,6 @@
 //! ListObjects and ListObjectsV2: one page of a bucket's objects in byte order of their keys, grouped by a delimiter.
 
-use super::{Caller, NodeContext, OpError, Owner, bucket, context::run_blocking, point_in_time};
+use super::{Caller, NodeContext, OpError, Owner, bucket, context::run_listing, point_in_time};
 use bulkhead_cell_admission::{AdmissionPermit, cost::Cost};
 use bulkhead_cell_index::{
     list::{ListPage, ListQuery, ListedObject},
@@ -71,7 +71,7 @@ pub(super) async fn list(
 
     let view = Arc::new(view);
     request.entries_max = request.entries_max.min(LIST_KEYS_MAX);
-    let mut page = list_stage(node, &view, bucket.id, request.clone()).await?;
+    let mut page = list_stage(node, caller, &view, bucket.id, request.clone()).await?;
 
     // A listing of the past can have to skip any number of newer keys. The account is charged for them in stages.
     while page.is_interrupted {
@@ -83,7 +83,7 @@ pub(super) async fn list(
         let _permit = permit.map(AdmissionPermit::without_latency_sample);
         let entries_max = request.entries_max - page.objects.len() - page.common_prefixes.len();
         let rest = Request { start_after: page.next_marker, entries_max, ..request.clone() };
-        let next_page = list_stage(node, &view, bucket.id, rest).await?;
+        let next_page = list_stage(node, caller, &view, bucket.id, rest).await?;
 
         page.objects.extend(next_page.objects);
         page.common_prefixes.extend(next_page.common_prefixes);
@@ -101,12 +101,13 @@ pub(super) async fn list(
 /// Runs the listing on a blocking thread, because it reads from disk for each key.
 async fn list_stage(
     node: &NodeContext,
+    caller: &Caller,
     view: &Arc<IndexView>,
     bucket: BucketId,
     request: Request,
 ) -> Result<ListPage, OpError> {
     let view = Arc::clone(view);
-    let page = run_blocking(node, move || {
+    let page = run_listing(node, caller, move || {
         let query = ListQuery {
             prefix: &request.prefix,
             delimiter: request.delimiter.as_deref(),

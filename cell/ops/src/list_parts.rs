@@ -2,7 +2,7 @@
 
 use super::{
     Caller, NodeContext, OpError, Owner, bucket,
-    context::run_blocking,
+    context::run_listing,
     data_keys::{CustomerKey, check_customer_key},
     uploads,
 };
@@ -62,7 +62,7 @@ pub async fn run(node: &NodeContext, caller: &Caller, request: Request) -> Resul
             .await?;
     }
 
-    let page = run_blocking(node, move || {
+    let page = run_listing(node, caller, move || {
         let query = PartsQuery { key: &key, upload_id, after, max_parts: entries_max.min(LIST_KEYS_MAX) };
         Ok(view.list_parts(bucket.id, &query)?)
     });

@@ -147,6 +147,7 @@ impl S3Api {
             Error::from(OpError::from(error)).with_rejection_count(rejection_sample_weight)
         })?;
 
+        admitted.charge_steps(cx.policies.loading_steps);
         cx.admitted_request = Some(admitted);
         Ok(())
     }

@@ -65,3 +65,4 @@ pub use slots::Slot;
 pub use status_reports::{PeerClockReading, PeerStatusExchange};
 pub use store::SharedState;
 pub use store::View;
+pub use store::deleted_runs::count_skipped_deletions;

@@ -76,6 +76,33 @@ def test_policies_of_a_user_are_limited_together(account):
     iam.add_user_to_group(GroupName="costly", UserName="anna")
 
 
+@one_cell
+def test_long_rules_and_policies_are_charged_when_changed_and_tested(account):
+    s3, at = account.s3, {"Bucket": "watched"}
+    account.bucket("watched")
+    sqs = account.client("sqs")
+    url = sqs.create_queue(QueueName="watched")["QueueUrl"]
+    arn = sqs.get_queue_attributes(QueueUrl=url, AttributeNames=["QueueArn"])["Attributes"]["QueueArn"]
+
+    def units(call, **arguments):
+        before = charged_units(account)
+        call(**arguments)
+        return charged_units(account) - before
+
+    def rule(number):
+        key_filter = {"FilterRules": [{"Name": "prefix", "Value": f"{number}/{'a' * 900}"}]}
+        return {"QueueArn": arn, "Events": ["s3:ObjectRemoved:*"], "Filter": {"Key": key_filter}}
+
+    document = policy(allow("sqs:SendMessage", [arn] * 200, Principal={"Service": "s3.amazonaws.com"}))
+    assert units(sqs.set_queue_attributes, QueueUrl=url, Attributes={"Policy": document}) >= 1_000
+
+    deletion = {"Delete": {"Objects": [{"Key": "k"}] * 200}}
+    plain_units = units(s3.delete_objects, **at, **deletion)
+    rules = {"QueueConfigurations": [rule(number) for number in range(30)]}
+    assert units(s3.put_bucket_notification_configuration, **at, NotificationConfiguration=rules) >= 1_000
+    assert units(s3.delete_objects, **at, **deletion) >= plain_units + 100
+
+
 @pytest.mark.release
 @one_cell
 def test_listing_of_the_past_skips_newer_keys_in_stages(account):
@@ -113,6 +140,11 @@ def test_errors_do_not_repeat_long_input(account):
     ]:
         response = post_form(account, service, **fields)
         assert response.status >= 400 and len(response.data) < 5_000, (service, response.status, len(response.data))
+
+    attributes = {long_name[:100_000]: {"DataType": "String", "StringValue": "1"}}
+    entries = [{"Id": "a", "Message": "b", "MessageAttributes": attributes}]
+    [failed] = account.client("sns").publish_batch(TopicArn=topic, PublishBatchRequestEntries=entries)["Failed"]
+    assert len(failed["Message"]) < 5_000
 
     account.bucket("short-errors")
     with pytest.raises(ClientError) as failure:

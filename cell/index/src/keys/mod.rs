@@ -95,6 +95,19 @@ pub fn entry_with_prefix<'c>(cursor: &'c dyn Cursor, prefix: &[u8]) -> Option<(&
     Some((key.strip_prefix(prefix)?, value))
 }
 
+/// Returns a cursor that does not step over the deleted entries after `prefix`, which may belong to another account.
+/// The cursor may still return entries after the prefix.
+pub fn prefix_cursor<'r, R: StateReader + ?Sized>(
+    reader: &'r R,
+    family: StateColumnFamily,
+    prefix: &[u8],
+) -> Box<dyn Cursor + 'r> {
+    match prefix_end(prefix) {
+        Some(end) => reader.cursor_with_upper_bound(family, &end),
+        None => reader.cursor(family),
+    }
+}
+
 /// Returns the first byte string that follows all strings that start with `prefix`, or `None` if there is none.
 pub fn prefix_end(prefix: &[u8]) -> Option<Vec<u8>> {
     let mut end = prefix.to_vec();

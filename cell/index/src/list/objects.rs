@@ -58,7 +58,8 @@ pub fn list_objects<R: StateReader + ?Sized>(
     }
 
     let bucket_prefix = keys::objects::key_prefix(bucket, &[]);
-    let mut cursor = reader.cursor(keys::objects::FAMILY);
+    let row_prefix = keys::objects::key_prefix(bucket, query.prefix.as_bytes());
+    let mut cursor = keys::prefix_cursor(reader, keys::objects::FAMILY, &row_prefix);
     cursor.seek(&start)?;
     page.visited_entries += 1;
 

@@ -34,7 +34,7 @@ pub fn list_parts<R: StateReader + ?Sized>(
     let mut page = PartsPage::default();
     let Some(first_number) = query.after.checked_add(1) else { return Ok(page) };
     let upload_prefix = keys::parts::upload_prefix(bucket, query.key, query.upload_id);
-    let mut cursor = reader.cursor(keys::parts::FAMILY);
+    let mut cursor = keys::prefix_cursor(reader, keys::parts::FAMILY, &upload_prefix);
     cursor.seek(&keys::parts::row(bucket, query.key, query.upload_id, first_number).key)?;
 
     while let Some((rest, value)) = entry_with_prefix(&*cursor, &upload_prefix) {

@@ -64,7 +64,7 @@ pub fn list_uploads<R: StateReader + ?Sized>(
     }
 
     let row_prefix = keys::escaped_partial_key_prefix(bucket, query.prefix);
-    let mut cursor = reader.cursor(keys::uploads::FAMILY);
+    let mut cursor = keys::prefix_cursor(reader, keys::uploads::FAMILY, &row_prefix);
     cursor.seek(&start)?;
     page.visited_entries += 1;
 

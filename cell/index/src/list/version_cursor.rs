@@ -58,11 +58,12 @@ impl<'r> VersionCursor<'r> {
         bucket: BucketId,
         start: StartPosition<'_>,
     ) -> Result<Self, StoreError> {
+        let bucket_prefix = keys::objects::key_prefix(bucket, &[]);
         let mut version_cursor = Self {
             bucket,
-            bucket_prefix: keys::objects::key_prefix(bucket, &[]),
-            current_objects_cursor: reader.cursor(keys::objects::FAMILY),
-            noncurrent_cursor: reader.cursor(versions::FAMILY),
+            current_objects_cursor: keys::prefix_cursor(reader, keys::objects::FAMILY, &bucket_prefix),
+            noncurrent_cursor: keys::prefix_cursor(reader, versions::FAMILY, &bucket_prefix),
+            bucket_prefix,
             next_current_object_key: None,
             next_noncurrent: None,
             last_passed_key: None,
@@ -93,7 +94,7 @@ impl<'r> VersionCursor<'r> {
             Some(current) => Some(current.version().id),
             None => {
                 let key_prefix = versions::versions_prefix(self.bucket, key);
-                let mut cursor = reader.cursor(versions::FAMILY);
+                let mut cursor = keys::prefix_cursor(reader, versions::FAMILY, &key_prefix);
                 cursor.seek(&key_prefix)?;
                 let first_entry = cursor.entry().filter(|(bytes, _)| bytes.starts_with(&key_prefix));
                 first_entry.map(|(bytes, _)| versions::parse_key(bytes)).transpose()?.and_then(|(_, kind)| kind.id())

@@ -152,6 +152,7 @@ pub async fn commit_edit<T>(
                 return Ok(output);
             }
 
+            crate::configuration_cost::charge_account_changes(&view, caller, &changes)?;
             let revision = view.account_config_revision(account)?;
             let command = (!changes.is_empty()).then_some(Command::ChangeAccountConfig { account, revision, changes });
             (output, edit.key_ids_to_claim, command)

@@ -228,7 +228,9 @@ pub(super) fn decide_for_service(
         destination: &arn(node, owner, destination.service, destination.name),
         destination_tags: destination.tags,
     };
-    Ok(delivery.evaluate_policy(service, destination.policy(caller)?.as_deref(), node.env.clock.wall_time()))
+    let policy = destination.policy(caller)?;
+    caller.charge_steps(policy.as_ref().map_or(0, |policy| policy.steps_max()));
+    Ok(delivery.evaluate_policy(service, policy.as_deref(), node.env.clock.wall_time()))
 }
 
 /// Validates a client's policy and returns the text to store as [`POLICY_ATTRIBUTE`].

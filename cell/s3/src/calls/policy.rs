@@ -11,7 +11,7 @@ use crate::{
     xml::XmlWriter,
 };
 use bulkhead_cell_index::command::BucketChange;
-use bulkhead_cell_limits::{BUCKET_POLICY_BYTES_MAX, STEPS_PER_POLICY_BYTE_PAIR};
+use bulkhead_cell_limits::BUCKET_POLICY_BYTES_MAX;
 use bulkhead_cell_ops::{OpError, identities::IdentityError, principals, upgrade};
 use bulkhead_policy::Policy;
 use bulkhead_s3::{Call, minio::is_minio_client};
@@ -63,9 +63,7 @@ pub async fn put(cx: &mut RequestContext) -> Result<Reply, Error> {
         return Err(Error::new(Code::AccessDenied, message));
     }
 
-    // After a deletion, the new policy is compared with the deleted one, whose size is not known here.
-    let byte_pairs = stored_policy.len() * stored_policy.len().max(previous_policy.len());
-    cx.caller()?.charge_steps(byte_pairs as u64 * STEPS_PER_POLICY_BYTE_PAIR);
+    cx.caller()?.charge_comparison(stored_policy.len(), previous_policy.len());
     with_no_content_status(change_bucket(cx, Call::PutBucketPolicy, BucketChange::Policy(Some(stored_policy))).await)
 }
 

@@ -331,14 +331,24 @@ impl AccessKeyResolver {
         stored_identity: &StoredIdentity,
     ) -> Result<CallerPolicies, OpError> {
         let policies = identities::effective_policies(view, account, stored_identity)?;
-        let identity_policies = policies
-            .iter()
-            .map(|policy| self.policy_cache.identity_policy(&policy.document))
-            .collect::<Result<_, _>>()?;
+        let mut identity_policies = Vec::with_capacity(policies.len());
+        let mut loading_steps = 0;
+        for policy in &policies {
+            let (policy, steps) = self.policy_cache.identity_policy_and_steps(&policy.document)?;
+            identity_policies.push(policy);
+            loading_steps += steps;
+        }
+
         let attributes =
             Arc::new(CallerAttributes { tags: stored_identity.tags.clone(), ..CallerAttributes::default() });
         let sources = policies.into_iter().map(|policy| policy.source).collect();
-        Ok(CallerPolicies { identity_policies, attributes, policy_sources: sources, ..CallerPolicies::default() })
+        Ok(CallerPolicies {
+            identity_policies: identity_policies.into(),
+            attributes,
+            policy_sources: sources,
+            loading_steps,
+            ..CallerPolicies::default()
+        })
     }
 
     /// Returns the holder of the key that a request names. `owner` is the key's account according to the router.

@@ -13,13 +13,13 @@ use super::{
     reply::Reply,
     xml::XmlWriter,
 };
-use bulkhead_cell_limits::journals::LOGGED_TEXT_CHARACTERS_MAX;
+use bulkhead_cell_limits::{ERROR_MESSAGE_BYTES_MAX, journals::LOGGED_TEXT_CHARACTERS_MAX};
 use bulkhead_cell_ops::{
     OpError,
     queues::{access::AddPermissionParams, content::MessageContent},
     sns::SnsOps,
 };
-use bulkhead_model::headers;
+use bulkhead_model::{headers, text::shorten};
 use bulkhead_s3::messaging::MessagingService;
 use http::{StatusCode, header};
 use request::Request;
@@ -138,7 +138,7 @@ async fn publish_batch(
             Err(error) => failed_entries.push([
                 ("Id", id),
                 ("Code", "InvalidParameter".into()),
-                ("Message", error.to_string()),
+                ("Message", shorten(error.to_string().into(), ERROR_MESSAGE_BYTES_MAX).into_owned()),
                 ("SenderFault", "true".into()),
             ]),
         }

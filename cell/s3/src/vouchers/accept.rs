@@ -103,7 +103,12 @@ impl S3Api {
         voucher.share_scope.as_ref().map_or(Ok(()), |share_scope| share_scope.check(cx, call))?;
         cx.explains_denials = voucher.share_scope.is_none() && denials::is_explanation_requested(signature, &cx.head);
 
-        let parse_policy = |document: &String| self.policy_cache.identity_policy(document);
+        let mut loading_steps = 0;
+        let mut parse_policy = |document: &String| {
+            let (policy, steps) = self.policy_cache.identity_policy_and_steps(document)?;
+            loading_steps += steps;
+            Ok::<_, Error>(policy)
+        };
         let is_role_session = matches!(voucher.holder, Identity::Session { .. });
         let unknown_attributes =
             if is_role_session { UnknownAttributes::All } else { UnknownAttributes::TagsAndIssueTime };
@@ -115,8 +120,9 @@ impl S3Api {
 
         cx.policies = CallerPolicies {
             attributes: Arc::new(attributes),
-            identity_policies: voucher.policies.iter().map(parse_policy).collect::<Result<_, _>>()?,
+            identity_policies: voucher.policies.iter().map(&mut parse_policy).collect::<Result<_, _>>()?,
             session_policy: voucher.session_policy.as_ref().map(parse_policy).transpose()?,
+            loading_steps,
             ..CallerPolicies::default()
         };
 

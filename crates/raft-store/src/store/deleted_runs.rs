@@ -14,7 +14,9 @@ use crate::{
 };
 use bulkhead_service::Env;
 use parking_lot::Mutex;
-use rocksdb::{BottommostLevelCompaction, ColumnFamily, CompactOptions, ErrorKind, ReadOptions};
+use rocksdb::{
+    BottommostLevelCompaction, ColumnFamily, CompactOptions, ErrorKind, PerfContext, PerfMetric, ReadOptions,
+};
 use std::{
     collections::VecDeque,
     sync::{
@@ -43,6 +45,15 @@ impl DeletionSamples {
     fn take_oldest(&self) -> Option<(StateColumnFamily, Vec<u8>)> {
         self.keys.lock().pop_back()
     }
+}
+
+/// Runs `read`, and also returns the number of deleted entries that its cursors have stepped over.
+pub fn count_skipped_deletions<T>(read: impl FnOnce() -> T) -> (T, u64) {
+    // RocksDB keeps a total for each thread.
+    let total = || PerfContext::default().metric(PerfMetric::InternalDeleteSkippedCount);
+    let total_before = total();
+    let output = read();
+    (output, total() - total_before)
 }
 
 /// Compacts the store's runs of deleted keys until the task is cancelled.

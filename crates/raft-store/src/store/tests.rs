@@ -200,6 +200,14 @@ fn long_run_of_deleted_keys_is_compacted_and_scattered_ones_are_not() {
         let family = rocks.db().cf_handle(SMALL_VALUES_FAMILY.name).expect("the column family exists");
         let nearby_keys = || rocks.live_neighbours(family, &key(5_000), 1).ok();
         assert_eq!(nearby_keys(), None);
+
+        let skipped_until = |end| {
+            let view = store.view();
+            let seek = || view.cursor_with_upper_bound(SMALL_VALUES_FAMILY, &key(end)).seek(&key(1)).expect("readable");
+            deleted_runs::count_skipped_deletions(seek).1
+        };
+        assert_eq!([skipped_until(101), skipped_until(20_000)], [100, 9_999]);
+
         assert!(rocks.compact_next_deleted_run().expect("readable"));
         assert_eq!(nearby_keys(), Some([Some(key(0)), Some(key(10_000))]));
         assert!(!rocks.compact_next_deleted_run().expect("readable"));

@@ -28,7 +28,7 @@ use crate::{
     keys::{self, objects},
     notification::{Kind, ObjectEvent},
     record::{BucketId, Object, Usage},
-    replication::{ReplicationCandidate, ReplicationStatus},
+    replication::{ReplicationCandidate, ReplicationConfig, ReplicationStatus},
     sharing::BlobReferences,
     version::{ClientVersionId, DefaultRetention, Version, VersionAttributes, VersionName, Versioning},
     version_lookup::{self, StoredVersion},
@@ -90,6 +90,8 @@ pub(super) struct BucketWriter<'w, 'd> {
     bucket_state: BucketState,
     limit: UsageLimit,
     usage_change: UsageChange,
+    /// The rules for delete markers, which are decoded only once for all keys of the batch.
+    replication_rules: Option<Option<ReplicationConfig>>,
 }
 
 /// Runs a batch of writes to a bucket, and counts their usage. Rejects the command if together they exceed `limit`.
@@ -99,8 +101,14 @@ pub(super) fn run_batch<T>(
     limit: UsageLimit,
     write: impl FnOnce(&mut BucketWriter<'_, '_>) -> ApplyResult<T>,
 ) -> ApplyResult<T> {
-    let mut writer =
-        BucketWriter { transaction, bucket, bucket_state: state, limit, usage_change: UsageChange::default() };
+    let mut writer = BucketWriter {
+        transaction,
+        bucket,
+        bucket_state: state,
+        limit,
+        usage_change: UsageChange::default(),
+        replication_rules: None,
+    };
     let response = write(&mut writer)?;
     writer.check_limit(writer.usage_change)?;
     usage::apply_unchecked(writer.transaction, bucket, &writer.bucket_state, writer.usage_change)?;
@@ -108,6 +116,14 @@ pub(super) fn run_batch<T>(
 }
 
 impl BucketWriter<'_, '_> {
+    fn replicates_delete_marker(&mut self, key: &str) -> Result<bool, StoreError> {
+        if self.replication_rules.is_none() {
+            self.replication_rules = Some(replication_rules(self.transaction, (self.bucket, &self.bucket_state))?);
+        }
+        let rules = self.replication_rules.as_ref().and_then(Option::as_ref);
+        Ok(rules.is_some_and(|rules| !rules.destinations(ReplicationCandidate::DeleteMarker { key }).is_empty()))
+    }
+
     /// Makes an object the current version of its key. Sets its modification time, version and replication status, and
     /// returns it as stored.
     pub fn put(
@@ -274,14 +290,10 @@ impl BucketWriter<'_, '_> {
             versions::delete_current(self.transaction, &mut self.bucket_state, object_ref, current.as_ref())?;
         if marker_replication == DeleteMarkerReplication::FollowBucketRules
             && let Some(ClientVersionId::Id(id)) = delete_result.version
-            && let pending_status @ Some(_) = replication_status(
-                self.transaction,
-                (self.bucket, &self.bucket_state),
-                ReplicationCandidate::DeleteMarker { key },
-            )?
+            && self.replicates_delete_marker(key)?
         {
             let version = Version { id, name: VersionName::Own };
-            versions::store_delete_marker(self.transaction, object_ref, version, pending_status);
+            versions::store_delete_marker(self.transaction, object_ref, version, Some(ReplicationStatus::Pending));
         }
 
         self.usage_change.remove(removed_usage);
@@ -416,12 +428,19 @@ fn provisional_replica_retention(
 /// `None`.
 fn replication_status(
     transaction: &Transaction<'_>,
-    (bucket, state): (BucketId, &BucketState),
+    bucket: (BucketId, &BucketState),
     candidate: ReplicationCandidate<'_>,
 ) -> Result<Option<ReplicationStatus>, StoreError> {
+    let rules = replication_rules(transaction, bucket)?;
+    Ok(rules.filter(|rules| !rules.destinations(candidate).is_empty()).map(|_| ReplicationStatus::Pending))
+}
+
+fn replication_rules(
+    transaction: &Transaction<'_>,
+    (bucket, state): (BucketId, &BucketState),
+) -> Result<Option<ReplicationConfig>, StoreError> {
     if state.mode.versioning != Versioning::Enabled {
         return Ok(None);
     }
-    let rules = transaction.get(&keys::buckets::replication(bucket))?;
-    Ok(rules.filter(|rules| !rules.destinations(candidate).is_empty()).map(|_| ReplicationStatus::Pending))
+    transaction.get(&keys::buckets::replication(bucket))
 }
