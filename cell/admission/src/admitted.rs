@@ -5,7 +5,7 @@ use super::admission::{AdmissionError, AdmissionGate, AdmissionPermit, Admission
 use super::cost::Cost;
 use super::queue::Priority;
 use bulkhead_cell_limits::{
-    EARLY_STAGE_PERIOD, EARLY_STAGE_UNITS_MAX, RELEASE_UNITS_AFTER, STAGE_WAIT_MAX, STEPS_PER_UNIT,
+    COST_COMMIT, EARLY_STAGE_PERIOD, EARLY_STAGE_UNITS_MAX, RELEASE_UNITS_AFTER, STAGE_WAIT_MAX, STEPS_PER_UNIT,
 };
 use parking_lot::Mutex;
 use std::{
@@ -79,7 +79,7 @@ impl AdmittedRequest {
     }
 
     /// Waits for a client's bytes or a response from another service, after which only a commit remains. If that takes
-    /// over 20 ms, releases the held units, and the commit must then be admitted separately.
+    /// over 20 ms, or less for a large request, releases the held units. The commit is then admitted separately.
     ///
     /// # Errors
     /// Returns the error of `input`, or an [`AdmissionError`].
@@ -96,7 +96,9 @@ impl AdmittedRequest {
         input: impl Future<Output = Result<T, E>>,
     ) -> Result<T, E> {
         let mut input = pin!(input);
-        let value = if let Ok(value) = timeout(RELEASE_UNITS_AFTER, &mut input).await {
+        let hold_time =
+            RELEASE_UNITS_AFTER.mul_f64(COST_COMMIT as f64 / self.request.cost.held_units().max(COST_COMMIT) as f64);
+        let value = if let Ok(value) = timeout(hold_time, &mut input).await {
             value?
         } else {
             self.release_permit();

@@ -10,20 +10,36 @@ use bulkhead_service::env::Tasks;
 use std::sync::{Arc, OnceLock};
 use tokio::{runtime::Handle, sync::Semaphore, task::yield_now};
 
-#[derive(Default)]
+/// A queue of steps that let other tasks go first.
 pub struct BulkTurns {
-    /// Has one permit for each thread of the runtime.
+    steps_per_thread: usize,
+    /// Has that many permits for each thread of the runtime.
     threads: OnceLock<Arc<Semaphore>>,
 }
 
-impl BulkTurns {
-    /// Waits for a turn to process `bytes`. Turns are granted in order of arrival, and a small amount needs none.
-    pub async fn wait(&self, bytes: usize, tasks: &Tasks) {
-        if bytes < BULK_BYTES_MIN {
-            return;
-        }
+impl Default for BulkTurns {
+    fn default() -> Self {
+        Self::new(1)
+    }
+}
 
-        let threads = self.threads.get_or_init(|| Arc::new(Semaphore::new(Handle::current().metrics().num_workers())));
+impl BulkTurns {
+    /// Lets each thread run `steps_per_thread` steps between its other tasks.
+    pub fn new(steps_per_thread: usize) -> Self {
+        Self { steps_per_thread, threads: OnceLock::new() }
+    }
+
+    /// Waits for a turn to process `bytes`. A small amount needs none.
+    pub async fn wait(&self, bytes: usize, tasks: &Tasks) {
+        if bytes >= BULK_BYTES_MIN {
+            self.wait_for_turn(tasks).await;
+        }
+    }
+
+    /// Waits for a turn. Turns are granted in order of arrival.
+    pub async fn wait_for_turn(&self, tasks: &Tasks) {
+        let permit_count = || Handle::current().metrics().num_workers() * self.steps_per_thread;
+        let threads = self.threads.get_or_init(|| Arc::new(Semaphore::new(permit_count())));
         let threads = Arc::clone(threads);
         // A task of its own holds the permit, because a caller that is no longer polled would block all transfers.
         let turn = tasks.run_in_task(async move {

@@ -8,7 +8,7 @@
 //!   which [`recover`] rebuilds from the extents when the disk is opened.
 //! - [`compact`] empties mostly dead extents and moves them to the [`trash`], from which they are later removed.
 
-mod bulk_turns;
+pub mod bulk_turns;
 pub mod chunk_store;
 pub mod compact;
 pub mod disk;

@@ -93,6 +93,8 @@ pub const COMMIT_TARGET_FACTOR: u32 = 3;
 pub const COMMIT_TARGET_MIN: Duration = Duration::from_millis(4);
 /// Reading, writing or decrypting this many bytes waits until the node's other tasks have run.
 pub const BULK_BYTES_MIN: usize = 256 << 10;
+/// The slices of slow downloads that each thread reads before it runs the node's other tasks again.
+pub const SLOW_SLICES_PER_TURN: usize = 4;
 /// Interval between adjustments of the concurrency limit.
 pub const CONCURRENCY_ADJUST_INTERVAL: Duration = Duration::from_millis(200);
 /// The number of latency samples that an adjustment needs. A kind of work is taken into account if it has at least a
@@ -162,7 +164,8 @@ pub const STANDING_QUEUE_ENDS_AFTER: Duration = Duration::from_millis(100);
 /// The number of requests that are left in a standing queue instead of being rejected. They are served soon, and most
 /// of their clients wait for a response before they send more, so a queue this short does not indicate overload.
 pub const STANDING_QUEUE_EXEMPT_REQUESTS: usize = 8;
-/// How long a request waits for its client before it releases the units that it holds.
+/// How long a request waits for its client before it releases the units that it holds. A request that holds more than a
+/// commit waits for a proportionally shorter time, so that a burst of slow uploads cannot use up the limit.
 pub const RELEASE_UNITS_AFTER: Duration = Duration::from_millis(20);
 /// The maximum number of accounts in a node's statistics of waiting and rejected requests.
 pub const TOP_ACCOUNTS_MAX: usize = 64;

@@ -308,7 +308,8 @@ fn read_with_budget<'a>(
             .boxed()
         };
 
-        let plan = ReadPlan { len: range.end - range.start, read_ahead_slices, client_budget };
+        let slow_turns = Arc::clone(&node.slow_download_turns);
+        let plan = ReadPlan { len: range.end - range.start, read_ahead_slices, client_budget, slow_turns };
         download_body::open(slices, read, plan, &node.env).boxed().await
     })
 }

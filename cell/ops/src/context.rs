@@ -9,7 +9,7 @@ use super::{
     upload_initiator::InitiatorTagger,
 };
 use bulkhead_cell_admission::AdmissionGate;
-use bulkhead_cell_chunks::ChunkStore;
+use bulkhead_cell_chunks::{ChunkStore, bulk_turns::BulkTurns};
 use bulkhead_cell_index::{
     access_key_uses::AccessKeyUseBuffer,
     cell_key::CellKey,
@@ -22,7 +22,7 @@ use bulkhead_cell_index::{
     traffic::TrafficRecorder,
     view::IndexView,
 };
-use bulkhead_cell_limits::{CHUNK_TIMEOUT, COMMIT_TIMEOUT, STEPS_PER_SKIPPED_DELETION};
+use bulkhead_cell_limits::{CHUNK_TIMEOUT, COMMIT_TIMEOUT, SLOW_SLICES_PER_TURN, STEPS_PER_SKIPPED_DELETION};
 use bulkhead_model::{
     AccountId, Epoch, RequestId,
     blueprint::{Capacity, NodeSizes},
@@ -52,6 +52,7 @@ pub struct NodeContext {
     pub is_standalone: bool,
     pub env: Env,
     pub memory_budgets: MemoryBudgets,
+    pub slow_download_turns: Arc<BulkTurns>,
     /// Holds the unfinished chunks of uploads for which there is no memory.
     pub spool: Spool,
     pub md5_pool: Md5Pool,
@@ -113,6 +114,7 @@ impl NodeContext {
             spool: Spool::new(std::env::temp_dir(), env.clone()),
             env,
             memory_budgets: budgets,
+            slow_download_turns: Arc::new(BulkTurns::new(SLOW_SLICES_PER_TURN)),
             admission,
             chunking,
             fault_injector: None,

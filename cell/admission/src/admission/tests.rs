@@ -228,6 +228,19 @@ async fn slow_client_holds_no_units() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn burst_of_slow_uploads_is_admitted_without_a_queue() {
+    let gate = new_gate();
+    let mut uploads = JoinSet::new();
+    for _ in 0..2_000 {
+        let request = admit_request(&gate, 32).now_or_never().expect("no upload has to wait");
+        uploads.spawn(async move {
+            request.await_input_before_commit(std::future::pending::<Result<(), AdmissionError>>()).await
+        });
+        sleep(Duration::from_millis(1)).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn stages_of_slow_transfers_do_not_keep_new_requests_waiting() {
     let gate = new_gate();
     let slow_transfer = admit_request(&gate, 1).await;

@@ -8,6 +8,9 @@
 //!
 //! A download reserves memory for one small slice before it starts, and keeps it to its end, so other downloads cannot
 //! make it fail. Larger slices and read-ahead use only spare memory, and stop when the client is slow.
+//!
+//! The slices of slow clients take turns before they are admitted. On a node that is short of CPU time, thousands of
+//! them would otherwise fill the concurrency limit and the runtime's queue, and delay each step of every other request.
 
 use super::{
     OpError,
@@ -15,6 +18,7 @@ use super::{
     range::ChunkSlice,
 };
 use bulkhead_cell_admission::AdmissionPermit;
+use bulkhead_cell_chunks::bulk_turns::BulkTurns;
 use bulkhead_cell_limits::{
     BULK_BYTES_MIN, FREE_PERCENT_AFTER_ANY_CLIENT, FREE_PERCENT_AFTER_FAST_CLIENT, PREVIOUS_SLICE_WAIT_MAX,
     PROMPT_BYTES_PER_SECOND_MIN, PROMPT_DELAY_MAX, READ_AHEAD_AFTER_BYTES, RELEASE_UNITS_AFTER,
@@ -77,6 +81,8 @@ pub struct ReadPlan {
     pub read_ahead_slices: usize,
     /// The budget, if the body is sent to a client. With `None`, the slices are read whole and ahead.
     pub client_budget: Option<MemoryBudget>,
+    /// Shared by all downloads of the node.
+    pub slow_turns: Arc<BulkTurns>,
 }
 
 /// Opens a body made of `slices`. Each slice, or each part of it, is passed to `read` with the value that accompanies
@@ -90,7 +96,7 @@ where
     T: Copy + Send + Sync + 'static,
     R: Fn(ChunkSlice, T) -> SliceRead + Send + 'static,
 {
-    let ReadPlan { len, read_ahead_slices, client_budget } = plan;
+    let ReadPlan { len, read_ahead_slices, client_budget, slow_turns } = plan;
     let client = match client_budget {
         Some(budget) => Some(Client::new(budget, len, env.clock.clone()).await?),
         None => None,
@@ -105,6 +111,7 @@ where
         len,
         has_started: false,
         client,
+        slow_turns,
         tasks: env.tasks.clone(),
     });
 
@@ -128,6 +135,7 @@ struct Download<I, T, R> {
     len: u64,
     has_started: bool,
     client: Option<Client>,
+    slow_turns: Arc<BulkTurns>,
     tasks: Tasks,
 }
 
@@ -181,8 +189,13 @@ where
         let is_first = !std::mem::replace(&mut self.has_started, true);
         let is_whole_body = u64::from(len) == self.len;
         let tasks = self.tasks.clone();
+        let slow_turns = self.client.as_ref().is_some_and(Client::is_slow).then(|| Arc::clone(&self.slow_turns));
 
         let read_and_attach = async move {
+            if let Some(slow_turns) = slow_turns {
+                slow_turns.wait_for_turn(&tasks).await;
+            }
+
             // Poll the first or a small read once here, to avoid spawning a task if the data is cached.
             let first_poll = if is_first || is_small { futures::poll!(&mut read) } else { Poll::Pending };
             let buffers = match first_poll {
@@ -234,6 +247,10 @@ impl Client {
         let own_permit = Arc::new(Semaphore::new(1));
         let budget = budget.with_timeout(RUNNING_TRANSFER_MEMORY_WAIT_MAX);
         Ok(Self { budget, clock, own_reservation, own_permit, last_slice: None, prompt_bytes: 0, has_been_slow: false })
+    }
+
+    fn is_slow(&self) -> bool {
+        self.has_been_slow && self.prompt_bytes < READ_AHEAD_AFTER_BYTES
     }
 
     fn record_handover(&mut self, len: usize) {

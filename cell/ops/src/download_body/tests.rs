@@ -14,6 +14,11 @@ const SLICE: usize = READ_SLICE_BYTES as usize;
 const SMALL: usize = SMALL_SLICE_BYTES as usize;
 const LARGE_BUDGET_BYTES: usize = 64 * SLICE;
 
+thread_local! {
+    /// The turns of the node, which is the thread of one test.
+    static SLOW_TURNS: Arc<BulkTurns> = Arc::default();
+}
+
 fn large_budget() -> MemoryBudget {
     MemoryBudget::without_small_body_reserve(LARGE_BUDGET_BYTES as u64)
 }
@@ -29,7 +34,12 @@ async fn open_for_client<F: Future<Output = Result<Bytes, OpError>> + Send + 'st
         (ChunkSlice { blob: 1.into(), chunk, range: 0..READ_SLICE_BYTES }, ())
     });
     let len = u64::from(count * READ_SLICE_BYTES);
-    let plan = ReadPlan { len, read_ahead_slices: READ_AHEAD_SLICES, client_budget: Some(budget.clone()) };
+    let plan = ReadPlan {
+        len,
+        read_ahead_slices: READ_AHEAD_SLICES,
+        client_budget: Some(budget.clone()),
+        slow_turns: SLOW_TURNS.with(Arc::clone),
+    };
     open(slices, move |slice, ()| fetch(slice).map_ok(|bytes| vec![bytes]).boxed(), plan, &Env::for_tests(1)).await
 }
 
@@ -93,6 +103,44 @@ async fn slow_client_holds_one_small_slice_until_it_is_fast_again() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn other_tasks_run_between_the_slices_of_slow_downloads() {
+    const DOWNLOADS: u32 = 50;
+    let budget = large_budget();
+    let fetch_count = Arc::new(AtomicU32::new(0));
+    let mut downloads = tokio::task::JoinSet::new();
+    for _ in 0..DOWNLOADS {
+        let counter = Arc::clone(&fetch_count);
+        let fetch = move |slice| {
+            let counter = Arc::clone(&counter);
+            async move {
+                counter.fetch_add(1, Ordering::SeqCst);
+                Ok(slice_content(&slice))
+            }
+        };
+
+        let mut body = open_for_client(2, &budget, fetch).await.expect("readable");
+        next_buffer(&mut body).await;
+        downloads.spawn(async move {
+            sleep(Duration::from_secs(5)).await;
+            next_buffer(&mut body).await
+        });
+    }
+
+    yield_now().await;
+    advance(Duration::from_secs(5)).await;
+    let mut previous_count = DOWNLOADS;
+    for _ in 0..DOWNLOADS {
+        yield_now().await;
+        let count = fetch_count.load(Ordering::SeqCst);
+        assert!(count - previous_count <= 4, "{} slices in a row", count - previous_count);
+        previous_count = count;
+    }
+
+    downloads.join_all().await;
+    assert_eq!(fetch_count.load(Ordering::SeqCst), 2 * DOWNLOADS);
+}
+
+#[tokio::test(start_paused = true)]
 async fn clients_that_were_fast_and_then_stall_leave_memory_for_others() {
     let budget = large_budget();
     let mut stalled = Vec::new();
@@ -125,7 +173,12 @@ async fn slice_holds_memory_until_all_its_buffers_are_dropped() {
     let slices = std::iter::once((ChunkSlice { blob: 1.into(), chunk, range: 0..3 }, ()));
     let read = |_, ()| ready(Ok(vec![Bytes::from("ab"), Bytes::from("c")])).boxed();
     let budget = MemoryBudget::without_small_body_reserve(100);
-    let plan = ReadPlan { len: 3, read_ahead_slices: 1, client_budget: Some(budget.clone()) };
+    let plan = ReadPlan {
+        len: 3,
+        read_ahead_slices: 1,
+        client_budget: Some(budget.clone()),
+        slow_turns: SLOW_TURNS.with(Arc::clone),
+    };
 
     let body = open(slices, read, plan, &Env::for_tests(1)).await.expect("readable");
     let mut received_buffers: Vec<Bytes> = body.try_collect().await.expect("readable");
