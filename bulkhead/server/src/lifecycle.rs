@@ -9,7 +9,7 @@ use crate::{
     environment::Environment,
     limits::{
         DECLARATIONS_WAIT, MEMORY_RELEASE_INTERVAL, METRICS_CONNECTIONS_MAX, PART_READY_TIMEOUT, RETRY_PAUSE,
-        WAIT_LOG_INTERVAL,
+        SCARCE_MEMORY_BYTES, WAIT_LOG_INTERVAL,
     },
     parts::Parts,
     regenerate, start_message, trial, working_overrides,
@@ -76,6 +76,9 @@ pub async fn run(
     let identity = ProcessIdentity { service: "bulkhead-server", labels: Vec::new() };
     let telemetry = telemetry::init_with_stdout(&env, &logging, &identity, wording::encoded_message)?;
     let env = Env { budgets: Budgets::for_this_process(ProcessKind::Standalone)?.into(), ..env };
+    if env.budgets.memory_bytes < SCARCE_MEMORY_BYTES {
+        mimalloc::option_set(mimalloc::sys::mi_option_purge_delay, 0);
+    }
 
     let environment = Environment::from_process()?;
     for name in &environment.ignored_names {

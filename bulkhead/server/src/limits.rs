@@ -14,6 +14,9 @@ pub const CAPACITY_CHANGE_PERMILLE_MIN: u64 = 10;
 
 /// How often memory that has been freed is returned to the system.
 pub const MEMORY_RELEASE_INTERVAL: Duration = Duration::from_secs(2);
+/// With less memory than this, freed memory is returned at once. That costs page faults, but the allocator would
+/// otherwise keep about 70 MiB under load.
+pub const SCARCE_MEMORY_BYTES: u64 = 512 << 20;
 /// The maximum number of connections to the listener for metrics and health checks.
 pub const METRICS_CONNECTIONS_MAX: usize = 32;
 

@@ -39,6 +39,8 @@ pub enum ProcessKind {
 /// The shares of a process's memory and file descriptors.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Budgets {
+    /// The memory that is divided.
+    pub memory_bytes: u64,
     /// Request and response bodies in a standalone server. Other nodes follow their blueprint.
     pub body_bytes: u64,
     /// The most that each cache and each write buffer of a standalone server's index and directory may take.
@@ -129,6 +131,7 @@ impl Budgets {
         let cell_requests = at_most(memory_bytes / MEMORY_BYTES_PER_CELL_REQUEST, CELL_REQUESTS_MAX);
 
         Ok(Self {
+            memory_bytes,
             body_bytes: ((memory_bytes - MEMORY_WITHOUT_BODIES_BYTES) / BODY_MEMORY_DIVISOR).min(BODY_BYTES_MAX),
             cache_bytes: (memory_bytes / CACHE_MEMORY_DIVISOR).min(BODY_BYTES_MAX),
             buffered_body_bytes: memory_bytes / BUFFERED_BODY_MEMORY_DIVISOR,

@@ -122,6 +122,10 @@ pub const SLOW_LINK_TICK: Duration = Duration::from_millis(500);
 pub const FAST_GET_BYTES: u64 = 1_000_000;
 pub const FAST_GET_INTERVAL: Duration = Duration::from_millis(100);
 pub const FAST_GET_P99_MAX: Duration = Duration::from_millis(100);
+/// `memory-cap` writes one object beforehand for this many uploads, so that its backup has data from the start.
+pub const UPLOADS_PER_EARLIER_OBJECT: u32 = 10;
+/// Time within which that backup must finish.
+pub const MEMORY_CAP_BACKUP_TIMEOUT: Duration = Duration::from_secs(10 * 60);
 /// The header bytes that an unfinished request sends.
 pub const UNFINISHED_HEADER_BYTES: usize = 30_000;
 /// The time over which unfinished requests arrive, and for which each tries to connect and send.

@@ -5,12 +5,14 @@ use super::{objects::ObjectSet, performance_targets::PerformanceTargets, traffic
 use crate::{
     faults::{ServerOptions, StandaloneServer, connect_as_distant_client},
     limits::{
-        SDK_BACKOFF_MAX, SDK_TIMEOUT, UNFINISHED_ARRIVAL_DURATION, UNFINISHED_HEADER_BYTES, UNFINISHED_SEND_TIMEOUT,
+        MEMORY_CAP_BACKUP_TIMEOUT, SDK_BACKOFF_MAX, SDK_TIMEOUT, UNFINISHED_ARRIVAL_DURATION, UNFINISHED_HEADER_BYTES,
+        UNFINISHED_SEND_TIMEOUT, UPLOADS_PER_EARLIER_OBJECT,
     },
 };
 use bulkhead_loadtest::{
     client::Outcome,
     clock,
+    fleet::LocalCluster,
     limits::CONNECT_TIMEOUT,
     load::{BucketClient, LoadAccount, Request, VerifiedOutcome},
     machine,
@@ -18,7 +20,7 @@ use bulkhead_loadtest::{
 };
 use clap::{Args, value_parser};
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
-use std::{collections::BTreeMap, net::SocketAddr, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, fs, net::SocketAddr, sync::Arc, time::Duration};
 use tokio::{
     io::AsyncWriteExt as _,
     net::TcpStream,
@@ -77,19 +79,31 @@ pub async fn measure_idle_memory(options: &IdleMemoryOptions) -> anyhow::Result<
 /// Runs `memory-cap` on a temporary server.
 ///
 /// # Errors
-/// Fails if the server exits, an upload fails in all its attempts, or an object is wrong.
+/// Fails if the server exits, an upload fails in all its attempts, the backup fails, or an object is wrong.
 pub async fn exceed_memory_cap(options: &MemoryCapOptions) -> anyhow::Result<()> {
     machine::raise_open_file_limit((options.uploads + options.unfinished) as usize + 256)?;
     let server_options = ServerOptions {
         memory_bytes: Some(options.memory),
-        required_bytes: options.size.saturating_mul(options.uploads.into()),
+        // The backup may contain every object.
+        required_bytes: options.size.saturating_mul(u64::from(options.uploads + options.earlier_objects()) * 2),
         ..ServerOptions::default()
     };
     StandaloneServer::run(server_options, async |server| overload(options, server).await).await
 }
 
+impl MemoryCapOptions {
+    fn earlier_objects(&self) -> u32 {
+        self.uploads.div_ceil(UPLOADS_PER_EARLIER_OBJECT)
+    }
+}
+
 async fn overload(options: &MemoryCapOptions, server: &mut StandaloneServer) -> anyhow::Result<()> {
     let account = server.account()?;
+    let cluster = server.cluster();
+    let mut objects = ObjectSet::new(&account);
+    objects.write("earlier/", &vec![options.size; options.earlier_objects() as usize]).await?;
+    set_backup_target(&cluster).await?;
+
     let connections = send_unfinished_requests(account.target.address(), options.unfinished).await;
     println!("{} of {} unfinished requests were sent", connections.len(), options.unfinished);
     println!("the server had at most {} MiB resident", server.peak_resident_bytes()? >> 20);
@@ -102,9 +116,12 @@ async fn overload(options: &MemoryCapOptions, server: &mut StandaloneServer) -> 
         uploads.spawn(upload.send_like_an_sdk(account.clone(), failed_attempts.clone()));
     }
 
-    let mut objects = ObjectSet::new(&account);
+    let backup = cluster.run_cli_with_timeout(MEMORY_CAP_BACKUP_TIMEOUT, &["backup", "start", "root"], &[]);
+    let (outcomes, backup_output) = tokio::join!(uploads.join_all(), backup);
+    println!("backup: {}", backup_output?.trim());
+
     let mut failures = BTreeMap::new();
-    for (key, outcome) in uploads.join_all().await {
+    for (key, outcome) in outcomes {
         match outcome.failure_label() {
             None => drop(objects.length_by_key.insert(key, options.size)),
             Some(failure) => *failures.entry(failure).or_default() += 1,
@@ -113,11 +130,25 @@ async fn overload(options: &MemoryCapOptions, server: &mut StandaloneServer) -> 
     drop(connections);
 
     let mut targets = PerformanceTargets::default();
-    targets.record_failures("uploads", objects.length_by_key.len() as u64, &failures);
+    targets.record_failures(
+        "uploads",
+        objects.length_by_key.len() as u64 - u64::from(options.earlier_objects()),
+        &failures,
+    );
     println!("       in {:.1?}; failed attempts: {:?}", clock::now() - started_at, failed_attempts.counts());
     println!("the server had at most {} MiB resident", server.peak_resident_bytes()? >> 20);
     println!("verified: {}", objects.verify().await?);
     targets.ensure_all_met("memory-cap")
+}
+
+async fn set_backup_target(cluster: &LocalCluster) -> anyhow::Result<()> {
+    let target = cluster.data_dir().with_file_name("backups");
+    let key_file = cluster.data_dir().with_file_name("backups.key");
+    fs::create_dir(&target)?;
+    fs::write(&key_file, "0f".repeat(32))?;
+
+    let arguments = ["backup", "target", &target.to_string_lossy(), "--key-file", &key_file.to_string_lossy()];
+    cluster.run_cli(&arguments).await.map(drop)
 }
 
 /// Returns the connections on which the bytes were sent. The server is free to refuse or close any of them.
