@@ -22,7 +22,9 @@ use super::{
     queue::{CapacityStatus, EnqueueResult, FairQueue, Priority, QueuePosition, QueuedWork},
     top_accounts::{AccountAdmissionStats, TopAccounts},
 };
-use bulkhead_cell_limits::{ACCOUNT_SHARE_PERCENT, QUEUE_WAIT_MAX, SINGLE_ACCOUNT_DEADLINE_MARGIN, STAGE_WAIT_MAX};
+use bulkhead_cell_limits::{
+    ACCOUNT_SHARE_PERCENT, QUEUE_WAIT_MAX, SINGLE_ACCOUNT_DEADLINE_MARGIN, STAGE_UNITS_MAX, STAGE_WAIT_MAX,
+};
 use bulkhead_model::AccountId;
 use bulkhead_s3::CallClass;
 use bulkhead_service::{env::Clock, faults::injected_faults};
@@ -185,6 +187,13 @@ fn queueing_account(account: AccountId) -> AccountId {
 /// Returns the units of the concurrency limit that work of this cost holds.
 fn units_to_hold(cost: u64) -> u64 {
     Cost::from_units(cost).held_units()
+}
+
+/// Returns the units of its account's share that work must leave free. The chunks of long uploads finish together after
+/// a sync, so the account's other requests would wait for that sync if the chunks took the whole share.
+fn headroom(work: &QueuedWork, account_held: u64) -> u64 {
+    let is_later_chunk = work.priority == Priority::LaterStage && work.is_write && work.cost >= STAGE_UNITS_MAX;
+    if is_later_chunk && account_held > 0 { STAGE_UNITS_MAX } else { 0 }
 }
 
 /// Checks whether one more stage fits within the concurrency limit, given the units held in total and by its account.
@@ -517,7 +526,7 @@ impl Shared {
                 if share.is_some_and(|share| account_held + units_to_hold(queued_work.cost) > share) {
                     return CapacityStatus::AccountShareExhausted;
                 }
-                check_capacity(limit, *held_units, account_held, queued_work.cost)
+                check_capacity(limit, *held_units, account_held + headroom(queued_work, account_held), queued_work.cost)
             })
         } {
             decisions.push((waiter.decision_sender, Ok(state.acquire_units(shared, &queued_work))));

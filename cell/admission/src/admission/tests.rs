@@ -258,6 +258,18 @@ async fn stages_of_slow_transfers_do_not_keep_new_requests_waiting() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn chunks_of_slow_uploads_leave_room_for_a_request_of_their_account() {
+    let gate = new_gate();
+    let upload = admit_request(&gate, 1).await;
+    upload.release_permit();
+    sleep(bulkhead_cell_limits::EARLY_STAGE_PERIOD).await;
+
+    let mut chunks = Box::pin(join_all([32; 20].map(|units| upload.admit_stage(Cost::from_units(units)))));
+    assert!(poll!(&mut chunks).is_pending());
+    assert!(gate.admit(new_request(&gate, 1, STAGE_UNITS_MAX)).now_or_never().is_some_and(|result| result.is_ok()));
+}
+
+#[tokio::test(start_paused = true)]
 async fn fast_client_runs_first_stage_without_queueing_again() {
     let gate = new_gate();
     let request_with_enough_units = admit_request(&gate, 16).await;

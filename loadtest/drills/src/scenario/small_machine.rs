@@ -101,7 +101,7 @@ async fn overload(options: &MemoryCapOptions, server: &mut StandaloneServer) -> 
     let account = server.account()?;
     let cluster = server.cluster();
     let mut objects = ObjectSet::new(&account);
-    objects.write("earlier/", &vec![options.size; options.earlier_objects() as usize]).await?;
+    objects.write("earlier", &vec![options.size; options.earlier_objects() as usize]).await?;
     set_backup_target(&cluster).await?;
 
     let connections = send_unfinished_requests(account.target.address(), options.unfinished).await;
