@@ -78,6 +78,9 @@ impl ClusterOptions {
     fn apply_to(&self, mut blueprint: Blueprint) -> Blueprint {
         if self.small_logs_and_extents {
             blueprint.sizes.checkpoint_log_bytes = SMALL_CHECKPOINT_LOG_BYTES;
+        }
+        // A blueprint that is proposed for hosts with small disks has small extents too.
+        if self.small_logs_and_extents || self.disk_bytes.is_some() {
             blueprint.sizes.extent_bytes = SMALL_EXTENT_BYTES;
         }
 
