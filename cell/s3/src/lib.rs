@@ -196,6 +196,9 @@ impl S3Api {
         let outcome = AssertUnwindSafe(self.handle_request(&mut cx).instrument(span)).catch_unwind().await;
         let outcome = match outcome {
             Ok(Ok(reply)) => Ok(reply),
+            Ok(Err(error)) if self.may_succeed_on_intact_node(&cx, &error) => {
+                Err(Error::from(Code::ServiceUnavailable).with_retry_after(1).mark_not_executed())
+            }
             Ok(Err(error)) => Err(Box::pin(self.replace_error_if_moved(&mut cx, error)).await),
             Err(_panic) => Err(cx.record_panic()),
         };
@@ -216,6 +219,15 @@ impl S3Api {
             discard(body).await;
         }
         reply::build_response(cx, outcome)
+    }
+
+    /// Whether a request that changed nothing may have failed only because this node's index is damaged.
+    fn may_succeed_on_intact_node(&self, cx: &RequestContext, error: &Error) -> bool {
+        let replica = self.node.index.replica();
+        error.code == Code::InternalError
+            && cx.identified_call.is_none_or(|(call, _)| !call.class().is_mutation())
+            && replica.damage_reason().is_some()
+            && replica.status().members.len() > 1
     }
 
     /// Handles a request. The order of all the steps is defined here.
