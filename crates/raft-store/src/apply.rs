@@ -1,8 +1,8 @@
 //! openraft's state machine: applies committed entries to the state store, one write per batch.
 //!
 //! The commands of a batch run in order on an [`Overlay`], so each sees the changes of the earlier ones. Outcomes are
-//! returned only after the write. An error here stops this node, because continuing would make it diverge. This module
-//! must treat commands as opaque.
+//! returned only after the write. An error here stops Raft on this node, because continuing would make it diverge. This
+//! module must treat commands as opaque.
 
 use crate::{
     format_version::{self, RaiseFormatVersion},
@@ -218,7 +218,8 @@ pub(crate) fn apply_batch(
                     raised_format_version.unwrap_or(store.format_version()),
                     &overlay,
                     &command.0,
-                )?;
+                );
+                let apply_output = apply_output.inspect_err(|_| store.record_failed_command())?;
                 *digest = mutation_digests::entry_digest(&apply_output.mutations);
                 overlay.add(apply_output.mutations);
                 Outcome(apply_output.outcome)

@@ -105,6 +105,22 @@ impl DataDirectory {
         reject_newer_format(store.format_version(), newest_format, &config.dir)?;
 
         let log_end_position = reconcile_log_and_state(&mut log, &store, &checkpoints).await?;
+        // An entry that needs damaged rows would fail the start, and the node could not take part in a merge.
+        if let Log::Files(log) = &log
+            && store.damage_reason().is_some()
+            && store
+                .database()
+                .applied_state()
+                .map_err(open_error("the state"))?
+                .membership
+                .membership()
+                .nodes()
+                .count()
+                > 1
+        {
+            log.hide_committed();
+        }
+
         let incarnation = match incarnation {
             Some(incarnation) => incarnation,
             None => identity::create_incarnation(&config.dir, node, &env.rng)?,

@@ -111,6 +111,8 @@ pub struct RaftStatus {
 /// not help.
 const MUST_BE_REPLACED_MESSAGE: &str = "this node has lost its data";
 
+const STALLED_MESSAGE: &str = "this node cannot apply writes until its damaged index is rebuilt";
+
 /// One member of a group.
 #[derive(Clone)]
 pub struct Replica {
@@ -202,8 +204,8 @@ impl Replica {
     pub fn propose(&self, command: Bytes, deadline: Instant) -> BoxFuture<'_, Result<Bytes, ProposeError>> {
         Box::pin(async move {
             metrics::counter!("bulkhead_replica_proposals_total").increment(1);
-            if self.inner.server.must_be_replaced() {
-                return Err(ProposeError::NotExecuted(MUST_BE_REPLACED_MESSAGE.into()));
+            if let Some(reason) = self.reason_not_to_serve() {
+                return Err(ProposeError::NotExecuted(reason.into()));
             }
 
             if command.len() > RAFT_ENTRY_BYTES_MAX {
@@ -248,10 +250,17 @@ impl Replica {
         Some(view)
     }
 
+    fn reason_not_to_serve(&self) -> Option<&'static str> {
+        if self.inner.server.must_be_replaced() {
+            return Some(MUST_BE_REPLACED_MESSAGE);
+        }
+        self.inner.store.is_stalled().then_some(STALLED_MESSAGE)
+    }
+
     async fn wait_for_linearizable_view(&self, deadline: Instant) -> Result<View, ReadError> {
         let required_entry_count = loop {
-            if self.inner.server.must_be_replaced() {
-                return Err(ReadError(MUST_BE_REPLACED_MESSAGE.into()));
+            if let Some(reason) = self.reason_not_to_serve() {
+                return Err(ReadError(reason.into()));
             }
 
             self.pass_barrier(deadline).await.map_err(ReadError)?;
@@ -311,7 +320,7 @@ impl Replica {
         self.inner.store.database().flush_and_compact().map_err(io::Error::other)
     }
 
-    /// Frees some of the disk space of deleted large values, if such values take more than `bytes_min`. It rewrites
+    /// Frees some of the disk space of deleted large values, if such values take more than `bytes_min`. Rewrites
     /// their keys and up to a tenth of the values, so call it only when space is short. Does nothing if the state is
     /// damaged, because a compaction that reads the damage stops the replica before it can be repaired.
     ///
@@ -354,11 +363,20 @@ impl Replica {
     }
 
     /// Resolves when consensus has stopped on this node or its state must be rebuilt, and returns the reason. The
-    /// process must then exit and restart from the data on stable storage.
+    /// process must then exit and restart from the data on stable storage. A node that is stalled by damage first waits
+    /// until a peer can provide an intact state.
     pub async fn wait_for_fatal_error(&self) -> String {
         let mut status = self.watch_status();
-        let failure =
-            async move { status.wait_for(|status| status.fatal_error.is_some()).await.ok()?.fatal_error.clone() };
+        let store = Arc::clone(&self.inner.store);
+        let stop_token = self.inner.stop_token.clone();
+        let failure = async move {
+            let status = RaftStatus::clone(&*status.wait_for(|status| status.fatal_error.is_some()).await.ok()?);
+            if store.is_stalled() && status.members.len() > 1 {
+                drop(store);
+                stop_token.cancelled().await;
+            }
+            status.fatal_error
+        };
         // The caller is usually the main thread. Waiting in a task avoids waking that thread for every status change.
         let result = self.inner.restart_token.run_until_cancelled(self.inner.env.tasks.run_in_task(failure)).await;
         let Some(result) = result else { return "the index is damaged, and will be rebuilt at the next start".into() };

@@ -212,7 +212,7 @@ pub const BLOB_GC_SHORT_SPACE_PERCENT: u64 = 8;
 /// Such a collection needs this much free space, and rewrites at most the free space divided by this number.
 pub const BLOB_GC_FREE_BYTES_MIN: u64 = 64 << 20;
 pub const BLOB_GC_FREE_SPACE_DIVISOR: u64 = 3;
-/// It flushes a memtable to find garbage only if the memtable has this many deletions. Tiny files would pile up.
+/// A memtable is flushed to find garbage only if it has this many deletions. Tiny files would pile up.
 pub const BLOB_GC_DELETIONS_MIN: u64 = 1_024;
 /// During garbage collection, the fraction of blob files, oldest first, from which a compaction copies the live values.
 pub const BLOB_GC_AGE_CUTOFF: f64 = 0.1;
@@ -249,6 +249,8 @@ pub const MERGE_POSITION_LEADS: [u64; 8] = [0, 0, 0, 8, 64, 512, 4_096, 32_768];
 /// How long a node waits to reach that position.
 pub const MERGE_POSITION_WAIT: Duration = Duration::from_secs(5);
 const _: () = assert!(MERGE_POSITION_WAIT.as_secs() < PEER_STATE_QUERY_TIMEOUT.as_secs());
+/// How long a stalled node waits for the others to recreate the state at its position.
+pub const MERGE_REPLAY_TIMEOUT: Duration = Duration::from_secs(30 * 60);
 /// A node releases a view, and the log after it, if the merging node has not renewed it for this long.
 pub const MERGE_HOLD_TIMEOUT: Duration = Duration::from_secs(5 * 60);
 const _: () = assert!(MERGE_HOLD_TIMEOUT.as_secs() < LOG_PIN_STALL_TIMEOUT.as_secs());

@@ -134,6 +134,7 @@ pub(crate) async fn open(
         raft: raft.clone(),
         leader_ops,
         checkpoints,
+        log: log.clone(),
         log_pins: Arc::clone(&log_pins),
         latency_tracker: Arc::default(),
         status_reports: Arc::default(),

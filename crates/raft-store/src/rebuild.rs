@@ -4,6 +4,9 @@
 //! restarts for this purpose once its group has a majority without it. The node keeps its stored vote and its log, so
 //! Raft's safety guarantees still hold. If no node has an intact state, the damaged nodes serve all rows that are still
 //! readable, and try to [merge](crate::merge) an intact copy from which the first of them can be rebuilt.
+//!
+//! A node is stalled if a command needs its damaged rows. Raft then stops, but the process continues until there is a
+//! source, because a merge may need the node's other rows.
 
 use crate::{
     format_version,
@@ -95,6 +98,12 @@ fn has_source(peer_health: &BTreeMap<u64, StateHealth>, log_start: u64) -> bool 
     peer_health.values().any(|health| health.can_be_source(log_start))
 }
 
+/// Returns whether a node that has no source should merge one. A stalled node leaves that to the running nodes while
+/// they have a majority, because one of them would take its offer as a sign that the group can spare a node.
+fn should_merge(is_stalled: bool, voter_sets: &[BTreeSet<u64>], peer_health: &BTreeMap<u64, StateHealth>) -> bool {
+    if is_stalled { !is_majority(voter_sets, &peer_health.keys().copied().collect()) } else { !peer_health.is_empty() }
+}
+
 /// Waits until the state is damaged and the node should restart. A leader with a damaged state that may not restart yet
 /// tries to transfer leadership.
 pub(crate) async fn wait_until_restart_needed(server: &PeerServer, peer_rpc: &PeerRpc, last_rebuild_failed: bool) {
@@ -125,13 +134,29 @@ pub(crate) async fn wait_until_restart_needed(server: &PeerServer, peer_rpc: &Pe
         let membership = metrics.membership_config.membership();
         let peer_health = fetch_peer_health(server.node_id, membership, peer_rpc).await;
         let log_start = position_after(metrics.purged.as_ref());
-        if !peer_health.is_empty() && !has_source(&peer_health, log_start) && clock.now() >= merge_at {
+        let is_stalled = store.is_stalled();
+        if !has_source(&peer_health, log_start)
+            && should_merge(is_stalled, membership.get_joint_config(), &peer_health)
+            && clock.now() >= merge_at
+        {
             let merge = Merge { server, peer_rpc, membership };
-            if let Err(error) = offer_merged_copy(&merge, &Vec::from_iter(peer_health.into_keys()), log_start).await {
+            // Stalled peers report no health, but can contribute to the merge of another stalled node.
+            let may_contribute = |id: &u64| *id != server.node_id && (is_stalled || peer_health.contains_key(id));
+            let peers: Vec<_> = membership.nodes().map(|(id, _)| *id).filter(may_contribute).collect();
+            if let Err(error) = offer_merged_copy(&merge, &peers, log_start).await {
                 tracing::error!(%error, "cannot merge an intact index");
                 merge_at = clock.now() + merge_retry_delay;
                 merge_retry_delay = MERGE_RETRY_DELAY_MAX.min(merge_retry_delay * 2);
             }
+            continue;
+        }
+
+        if is_stalled {
+            if has_source(&peer_health, log_start) {
+                return;
+            }
+            // The monitor, which otherwise does this, has ended together with Raft.
+            server.held_views.release_expired(clock.now());
             continue;
         }
 

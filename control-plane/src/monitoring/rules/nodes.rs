@@ -176,7 +176,10 @@ fn expelled_node_problem(
 
 /// Reports that a node has found `damage` in its copy of the index.
 pub fn index_damage_problem(cell: &CellId, node: NodeId, damage: &str) -> DetectedProblem {
-    let remediation = format!("wait for the node to rebuild it, and start any node of cell {cell} that is down");
+    let remediation = format!(
+        "wait for the node to rebuild it, and start any node of cell {cell} that is down; if the nodes keep logging \
+         \"cannot merge an intact index\", fail over the cell's accounts or restore them from a backup"
+    );
     let description = format!("its index is damaged: {damage}");
     warning(
         ProblemKind::IndexDamaged,

@@ -47,7 +47,7 @@ use std::{
     path::Path,
     sync::{
         Arc,
-        atomic::{AtomicU64, Ordering},
+        atomic::{AtomicBool, AtomicU64, Ordering},
     },
     time::Duration,
 };
@@ -108,6 +108,7 @@ struct Inner {
     tasks: Tasks,
     /// Bytes of entries appended since the process started, plus the size of the files at that time.
     appended_bytes: AtomicU64,
+    hides_committed: AtomicBool,
 }
 
 /// The log of one node. Clones share it.
@@ -139,9 +140,16 @@ impl LogStore {
         let writer = Writer::start(Arc::clone(&files))?;
         let queue_space = Arc::new(Semaphore::new(LOG_QUEUE_BYTES_MAX));
         let clock = Clock::system();
-        let store = Self { inner: Arc::new(Inner { tail, writer, files, queue_space, clock, tasks, appended_bytes }) };
+        let hides_committed = AtomicBool::new(false);
+        let inner = Inner { tail, writer, files, queue_space, clock, tasks, appended_bytes, hides_committed };
+        let store = Self { inner: Arc::new(inner) };
         store.sync().await?;
         Ok(store)
+    }
+
+    /// Keeps openraft from applying entries at startup, before a leader has reported them as committed.
+    pub fn hide_committed(&self) {
+        self.inner.hides_committed.store(true, Ordering::Relaxed);
     }
 
     /// Bytes of all log files.
@@ -356,7 +364,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     }
 
     async fn read_committed(&mut self) -> Result<Option<LogId>, io::Error> {
-        Ok(self.inner.tail.lock().committed)
+        Ok(self.inner.tail.lock().committed.filter(|_| !self.inner.hides_committed.load(Ordering::Relaxed)))
     }
 
     /// Waits only while the write queue is full, never for a sync. While this node waits, the Raft group continues

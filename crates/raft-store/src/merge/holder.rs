@@ -1,11 +1,12 @@
 //! Holds a view of this node's state for each node that is merging, and serves its rows.
 
+use super::replay::earlier_view;
 use crate::{
     limits::{MERGE_HOLD_TIMEOUT, MERGE_PAGE_BYTES, MERGE_POSITION_WAIT},
     log_pins::LogPinGuard,
     machine::StoreError,
     network::PeerServer,
-    store::{DamageMarker, RowPage, View},
+    store::{DamageMarker, RowPage, View, files::DeletableDir},
     types::{LogId, position_after},
 };
 use bulkhead_service::env::UnfinishedTaskError;
@@ -14,6 +15,7 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use std::{
     collections::BTreeMap,
+    io,
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering},
@@ -30,6 +32,8 @@ pub(crate) enum MergeCall {
     Renew,
     /// Reads from the caller's view, provided that it ends with the entry `log_id`.
     Read { log_id: LogId, family: String, from: Bytes },
+    /// Like `Hold`, but a node that has passed `position` recreates that state, which can take minutes.
+    HoldOrReplay { position: u64 },
 }
 
 /// The response to a [`MergeCall`].
@@ -48,6 +52,8 @@ pub(crate) enum HolderError {
     Diverged,
     #[error("the node has not reached the requested log position")]
     PositionNotReached,
+    #[error("the node's checkpoint and log no longer lead to the requested log position")]
+    HistoryMissing,
     #[error("the node holds no view at the requested log position")]
     NotHeld,
     #[error("there is no column family {0}")]
@@ -55,11 +61,15 @@ pub(crate) enum HolderError {
     #[error(transparent)]
     Store(#[from] StoreError),
     #[error(transparent)]
+    Io(#[from] io::Error),
+    #[error(transparent)]
     Interrupted(#[from] UnfinishedTaskError),
 }
 
 struct HeldView {
     view: Arc<View>,
+    /// The files of a replayed state. Keep this field after `view`, which must be closed before they are deleted.
+    _replay_dir: Option<DeletableDir>,
     log_id: LogId,
     /// Keeps the entries that a node needs after it has installed the merged copy.
     log_pin: LogPinGuard,
@@ -85,6 +95,28 @@ impl HeldViews {
     }
 }
 
+/// Holds `view` for the node `caller`, provided that the view includes exactly `position` entries.
+async fn hold(
+    server: &PeerServer,
+    caller: u64,
+    position: u64,
+    view: View,
+    replay_dir: Option<DeletableDir>,
+) -> Result<MergeReply, HolderError> {
+    let env = &server.leader_ops.env;
+    let (log_id, view) = env.tasks.run_blocking_work(move || (view.last_log_id(), view)).await?;
+    let log_id = log_id?.ok_or(HolderError::PositionNotReached)?;
+    if position_after(Some(&log_id)) != position {
+        return Ok(MergeReply::Passed(position_after(Some(&log_id))));
+    }
+
+    let log_pin = server.log_pins.pin_for_transfer(caller, position);
+    let held = HeldView { view: Arc::new(view), _replay_dir: replay_dir, log_id, log_pin, renewed_at: env.clock.now() };
+    let replaced = server.held_views.by_merging_node.lock().insert(caller, held);
+    env.tasks.run_blocking_work(move || drop(replaced)).await?;
+    Ok(MergeReply::Held(log_id))
+}
+
 /// Executes a call from the node `caller`, which may be this one.
 pub(crate) async fn handle_call(server: &PeerServer, caller: u64, call: MergeCall) -> Result<MergeReply, HolderError> {
     let env = &server.leader_ops.env;
@@ -97,19 +129,14 @@ pub(crate) async fn handle_call(server: &PeerServer, caller: u64, call: MergeCal
     }
 
     match call {
-        MergeCall::Hold { position } => {
+        MergeCall::HoldOrReplay { position } if position < store.applied_position() => {
+            let (view, dir) = Box::pin(earlier_view(server, position)).await?;
+            hold(server, caller, position, view, Some(dir)).await
+        }
+        MergeCall::Hold { position } | MergeCall::HoldOrReplay { position } => {
             let view = timeout(MERGE_POSITION_WAIT, store.request_view(position)).await;
             let view = view.ok().and_then(Result::ok).ok_or(HolderError::PositionNotReached)?;
-            let (log_id, view) = env.tasks.run_blocking_work(move || (view.last_log_id(), view)).await?;
-            let log_id = log_id?.ok_or(HolderError::PositionNotReached)?;
-            if position_after(Some(&log_id)) != position {
-                return Ok(MergeReply::Passed(position_after(Some(&log_id))));
-            }
-
-            let log_pin = server.log_pins.pin_for_transfer(caller, position);
-            let held = HeldView { view: Arc::new(view), log_id, log_pin, renewed_at: env.clock.now() };
-            views.lock().insert(caller, held);
-            Ok(MergeReply::Held(log_id))
+            hold(server, caller, position, view, None).await
         }
         MergeCall::Renew => {
             if let Some(held) = views.lock().get_mut(&caller) {

@@ -1,16 +1,17 @@
 //! Merges an intact copy of the replicated state from nodes that are all damaged, but in different places.
 //!
 //! The nodes hold views at one log position, where their rows are equal. The merging node writes a new database in key
-//! order, and takes each page from the first node that can read it. It never skips a key: if no node can read what
-//! follows the last row, the merge fails. The result is only offered as a source for a [rebuild](crate::rebuild), so a
-//! merge changes no node's state, and can be abandoned at any time.
+//! order, and takes each page from the first node that can read it. No key is ever skipped: if no node can read the
+//! next row, the merge fails. The result is only offered as a source for a [rebuild](crate::rebuild), so a merge
+//! changes no node's state, and can be abandoned at any time.
 
 mod holder;
+mod replay;
 
 pub(crate) use holder::{HeldViews, MergeCall, handle_call};
 
 use crate::{
-    limits::{MERGE_FREE_BYTES_MIN, MERGE_POSITION_LEADS, PEER_STATE_QUERY_TIMEOUT},
+    limits::{MERGE_FREE_BYTES_MIN, MERGE_POSITION_LEADS, MERGE_REPLAY_TIMEOUT, PEER_STATE_QUERY_TIMEOUT},
     machine::{StateColumnFamily, StoreError},
     network::{CallError, PeerRpc, PeerServer, path},
     snapshot::{StoredCheckpoint, run_blocking},
@@ -29,8 +30,10 @@ use std::{io, sync::Arc};
 pub(crate) enum MergeError {
     #[error("the nodes could not hold their indexes at the same log position")]
     NoCommonPosition,
-    #[error("no node can read some rows of the family {family}: {}", failures.join("; "))]
-    Unreadable { family: &'static str, failures: Vec<String> },
+    #[error("no node can read some rows of the family {family}: {}", describe_failures(failures))]
+    Unreadable { family: &'static str, failures: Vec<(u64, MergeError)> },
+    #[error("the response has no rows")]
+    EmptyPage,
     #[error("the node is no longer a member")]
     NotAMember,
     #[error(transparent)]
@@ -41,6 +44,10 @@ pub(crate) enum MergeError {
     Verify(#[from] VerifyError),
     #[error(transparent)]
     Io(#[from] io::Error),
+}
+
+fn describe_failures(failures: &[(u64, MergeError)]) -> String {
+    failures.iter().map(|(node, error)| format!("node {node}: {error}")).collect::<Vec<_>>().join("; ")
 }
 
 /// One attempt of this node to merge a copy.
@@ -94,13 +101,17 @@ impl Merge<'_> {
     }
 
     /// Returns the last entry of the views, and the nodes that hold one. Writes continue meanwhile, so the position is
-    /// chosen further and further ahead, until no node has already passed it.
+    /// chosen further and further ahead, until no node has already passed it. A stalled node cannot advance, so the
+    /// others return to its position.
     async fn hold_common_position(&self, peers: &[u64]) -> Result<(LogId, Vec<u64>), MergeError> {
         let nodes = [&[self.server.node_id], peers].concat();
+        let store = &self.server.leader_ops.format_gate.store;
+        let is_stalled = store.is_stalled();
         let mut highest_position = 0;
         for lead in MERGE_POSITION_LEADS {
-            let position = self.server.leader_ops.format_gate.store.applied_position().max(highest_position) + lead;
-            let replies = join_all(nodes.iter().map(|node| self.call(*node, MergeCall::Hold { position }))).await;
+            let position = store.applied_position().max(highest_position) + lead;
+            let call = if is_stalled { MergeCall::HoldOrReplay { position } } else { MergeCall::Hold { position } };
+            let replies = join_all(nodes.iter().map(|node| self.call(*node, call.clone()))).await;
 
             let mut held_log_id = None;
             let mut holders = Vec::new();
@@ -116,7 +127,7 @@ impl Merge<'_> {
                 }
             }
 
-            if highest_position <= position {
+            if is_stalled || highest_position <= position {
                 return Ok((held_log_id.ok_or(MergeError::NoCommonPosition)?, holders));
             }
         }
@@ -137,8 +148,8 @@ impl Merge<'_> {
         for &node in holders {
             match self.call(node, call.clone()).await {
                 Ok(MergeReply::Page(page)) if page.is_last || !page.rows.is_empty() => return Ok(page),
-                Ok(_) => failures.push(format!("node {node}: the response has no rows")),
-                Err(error) => failures.push(format!("node {node}: {error}")),
+                Ok(_) => failures.push((node, MergeError::EmptyPage)),
+                Err(error) => failures.push((node, error)),
             }
         }
 
@@ -152,7 +163,11 @@ impl Merge<'_> {
         }
 
         let peer = self.membership.get_node(&node).ok_or(MergeError::NotAMember)?;
-        Ok(self.peer_rpc.send_message(node, peer, path::MERGE, &(own_id, call), PEER_STATE_QUERY_TIMEOUT).await?)
+        let timeout = match call {
+            MergeCall::HoldOrReplay { .. } => MERGE_REPLAY_TIMEOUT,
+            MergeCall::Hold { .. } | MergeCall::Renew | MergeCall::Read { .. } => PEER_STATE_QUERY_TIMEOUT,
+        };
+        Ok(self.peer_rpc.send_message(node, peer, path::MERGE, &(own_id, call), timeout).await?)
     }
 }
 

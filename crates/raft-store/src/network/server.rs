@@ -14,6 +14,7 @@ use crate::{
     identity,
     limits::{DEFAULT_PROPOSAL_TIMEOUT, PEER_BODY_BYTES_MAX},
     log_pins::LogPins,
+    medium::Log,
     merge::{self, HeldViews, MergeCall},
     propose::LeaderOps,
     rebuild::StateHealth,
@@ -69,6 +70,7 @@ pub(crate) struct PeerServer {
     pub raft: Raft,
     pub leader_ops: LeaderOps,
     pub checkpoints: Arc<Checkpoints>,
+    pub log: Log,
     pub log_pins: Arc<LogPins>,
     pub latency_tracker: Arc<LatencyTracker>,
     pub status_reports: Arc<StatusReports>,
@@ -274,13 +276,13 @@ async fn install_streamed_checkpoint(State(server): ServerState, request: Reques
 
 async fn state_health(State(server): ServerState, request: Request) -> Result<Bytes, ErrorResponse> {
     let handler = |()| async move {
-        server.raft.metrics().borrow_watched().running_state.clone()?;
         if server.is_restarting.load(Ordering::SeqCst) {
             return Err(Fatal::Stopped);
         }
         if let Some(copy) = &*server.merged_copy.lock() {
             return Ok(StateHealth { is_damaged: false, applied_position: copy.position() });
         }
+        server.raft.metrics().borrow_watched().running_state.clone()?;
         let store = &server.leader_ops.format_gate.store;
         let applied = *store.watch_applied_position().borrow();
         Ok::<_, Fatal<TypeConfig>>(StateHealth {

@@ -62,7 +62,7 @@ use std::{
     path::{Path, PathBuf},
     sync::{
         Arc,
-        atomic::{AtomicU8, AtomicU64, Ordering},
+        atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering},
     },
 };
 use tokio::sync::watch;
@@ -88,6 +88,7 @@ pub(crate) struct Store {
     pub observers: RwLock<Vec<Arc<dyn StateObserver>>>,
     pub pending_time: PendingTime,
     view_requests: exact_views::ViewRequests,
+    is_stalled: AtomicBool,
 }
 
 /// The last log id, the membership and the format version that a database has applied.
@@ -142,6 +143,7 @@ impl Store {
             observers: RwLock::default(),
             pending_time: PendingTime::default(),
             view_requests: Mutex::default(),
+            is_stalled: AtomicBool::new(false),
             dir,
             families,
             cache_bytes,
@@ -165,6 +167,16 @@ impl Store {
         self.database().damage_marker()?.reason().map(str::to_owned)
     }
 
+    /// Whether the next entry cannot be applied because it needs damaged rows. Only a rebuild helps.
+    pub fn is_stalled(&self) -> bool {
+        self.is_stalled.load(Ordering::SeqCst)
+    }
+
+    /// Records that a command could not read the state.
+    pub fn record_failed_command(&self) {
+        self.is_stalled.store(self.damage_reason().is_some(), Ordering::SeqCst);
+    }
+
     /// Whether the store in `dir`, which is not open, is known to be damaged.
     pub fn is_damaged(dir: &Path) -> Result<bool, StoreError> {
         Ok(DamageMarker::load(&dir.join(current_generation_name(dir)?))?.reason().is_some())
@@ -178,12 +190,29 @@ impl Store {
             .map_err(|error| io_error("install a checkpoint in", dir, &error))
     }
 
-    /// Creates an empty database with this store's families in `dir`. It is deleted when it is dropped.
-    pub fn create_temporary_database(&self, dir: PathBuf) -> Result<Database, StoreError> {
-        let medium = match self.medium {
+    fn temporary_medium(&self) -> StorageMedium {
+        match self.medium {
             StorageMedium::Files => StorageMedium::Files,
             StorageMedium::Memory(_) => StorageMedium::Memory(MemoryDisk::default()),
-        };
+        }
+    }
+
+    /// Opens a separate store in `dir`, with the contents of `checkpoint` or else empty. The caller deletes `dir`.
+    pub fn open_temporary_store(&self, dir: PathBuf, checkpoint: Option<&Path>) -> Result<Self, StoreError> {
+        fs::create_dir_all(&dir).map_err(|error| io_error("make", &dir, &error))?;
+        let mut open_mode = OpenMode::CreateIfMissing;
+        if let Some(checkpoint) = checkpoint {
+            Self::replace_closed_database(&dir, checkpoint)?;
+            // The marker disables compactions, because one that reads damage would make all writes fail.
+            DamageMarker::load(&dir.join(current_generation_name(&dir)?))?.mark_damaged("a copy of a damaged index");
+            open_mode = OpenMode::MustExist;
+        }
+        Self::open(dir, self.families, CHECKPOINT_VERIFY_STEP_BYTES, self.resources, self.temporary_medium(), open_mode)
+    }
+
+    /// Creates an empty database with this store's families in `dir`. Dropping the database deletes its files.
+    pub fn create_temporary_database(&self, dir: PathBuf) -> Result<Database, StoreError> {
+        let medium = self.temporary_medium();
         let cache_bytes = CHECKPOINT_VERIFY_STEP_BYTES;
         let database =
             Database::open(dir, self.families, cache_bytes, self.resources, &medium, OpenMode::CreateIfMissing)?;

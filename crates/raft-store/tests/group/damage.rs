@@ -12,12 +12,13 @@ use axum::{
 };
 use bulkhead_model::NodeId;
 use bulkhead_raft_store::{StateReader as _, StoreError};
+use bulkhead_service::Env;
 use futures::{
     FutureExt as _,
     future::{join_all, select_all},
 };
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     fs,
     os::unix::fs::FileExt as _,
     path::Path,
@@ -168,6 +169,27 @@ async fn state_that_does_not_open_is_rebuilt_despite_uncommitted_entries() {
     cluster.stop().await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn damaged_state_is_not_compacted_to_reclaim_space() {
+    let cluster = cluster_with_flushed_value().await;
+    let node = cluster.node(1);
+    node.replica.propose(put_command("other", "replaced"), deadline()).await.expect("written");
+    node.replica.linearizable_view(deadline()).await.expect("a view");
+    corrupt_and_detect_by_reading(node);
+
+    let state_dir = node.dir.path().join("state");
+    let database_dir = state_dir.join(fs::read_to_string(state_dir.join("CURRENT")).expect("readable"));
+    let table_files = || {
+        let paths = fs::read_dir(&database_dir).expect("listed").map(|entry| entry.expect("listed").path());
+        paths.filter(|path| path.extension().is_some_and(|extension| extension == "sst")).collect::<BTreeSet<_>>()
+    };
+
+    let files_before = table_files();
+    node.replica.reclaim_large_values(0, &Env::for_tests(1).tasks).await.expect("skipped");
+    assert_eq!(table_files(), files_before);
+    cluster.stop().await;
+}
+
 /// Returns a group in which every node has flushed three large rows, `row-1` to `row-3`, and many small ones.
 async fn cluster_with_flushed_rows(mut cluster: Cluster) -> Cluster {
     for id in 1..=3 {
@@ -284,6 +306,34 @@ async fn node_that_has_rejected_two_damaged_copies_is_rebuilt_from_a_merged_one(
     cluster.wait_until("the nodes are scrubbed", |cluster| is_damaged(2, cluster) && is_damaged(3, cluster)).await;
 
     restart_nodes_until_all_are_intact(&mut cluster, &expected_rows()).await;
+    cluster.stop().await;
+}
+
+fn has_checkpoint(node: &Node) -> bool {
+    let mut entries = fs::read_dir(node.dir.path().join("checkpoints")).expect("listed");
+    entries.any(|entry| entry.expect("listed").path().extension().is_none())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn nodes_that_writes_have_stalled_at_different_positions_are_rebuilt() {
+    // The rows cause exactly one checkpoint, from which the earlier states are replayed.
+    let mut cluster = cluster_with_flushed_rows(Cluster::empty(64 << 10)).await;
+    cluster.wait_until("the nodes have a checkpoint", |cluster| cluster.nodes().all(has_checkpoint)).await;
+    let leader = cluster.leader().await.0;
+    let followers: Vec<_> = (1..=3).filter(|id| *id != leader).collect();
+    (1..=3).for_each(|id| corrupt_large_row(cluster.node(id), id));
+
+    let mut expected = expected_rows();
+    for &id in &followers {
+        let key = format!("row-{id}");
+        cluster.node(leader).replica.propose(append_command(&key, "x"), deadline()).await.expect("written");
+        expected.get_mut(&key).expect("a large row").push('x');
+        cluster.wait_until("Raft stops", |cluster| cluster.node(id).replica.status().fatal_error.is_some()).await;
+        assert!(cluster.node(id).replica.linearizable_view(deadline()).await.is_err());
+    }
+    assert!(all_rows(cluster.node(leader)).is_err());
+
+    restart_nodes_until_all_are_intact(&mut cluster, &expected).await;
     cluster.stop().await;
 }
 
