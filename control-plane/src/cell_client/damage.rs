@@ -33,28 +33,23 @@ impl CellAdminClient {
 
     /// Whether all of these nodes confirm that the chunks which they cannot repair belong only to deleted objects.
     pub async fn has_lost_only_deleted_objects(&self, cell_id: &CellId, nodes: &[CellNode]) -> Result<bool, CellError> {
-        self.has_lost_only(cell_id, nodes, |chunk| chunk.object.is_deleted).await
+        self.has_lost_only(cell_id, nodes, HarmlessLoss::DeletedObjects).await
     }
 
     /// Like [`Self::has_lost_only_deleted_objects`], but no rewind may need the chunks either.
     pub async fn has_lost_only_unused_chunks(&self, cell_id: &CellId, nodes: &[CellNode]) -> Result<bool, CellError> {
-        self.has_lost_only(cell_id, nodes, |chunk| chunk.is_unused).await
+        self.has_lost_only(cell_id, nodes, HarmlessLoss::UnusedChunks).await
     }
 
     async fn has_lost_only(
         &self,
         cell_id: &CellId,
         nodes: &[CellNode],
-        is_harmless: fn(&LostChunk) -> bool,
+        harmless: HarmlessLoss,
     ) -> Result<bool, CellError> {
         let lost_by_node = self.get_from_all_nodes(cell_id, nodes, LOST_CHUNKS).await?;
         let unavailable_by_node = self.get_from_all_nodes(cell_id, nodes, UNAVAILABLE_CHUNKS).await?;
-        // A node's list of lost chunks may be truncated, but it ends with the chunks of deleted objects, of which the
-        // unused ones come last. If the list contains only such chunks, no other chunk was cut off.
-        let are_all_harmless = |chunks: Vec<LostChunk>| {
-            !chunks.is_empty() && chunks.iter().all(|chunk| is_harmless(chunk) && chunk.object.is_unrecoverable)
-        };
-        Ok(lost_by_node.into_iter().all(|(_, chunks)| chunks.is_ok_and(are_all_harmless))
+        Ok(lost_by_node.into_iter().all(|(_, chunks)| chunks.is_ok_and(|chunks| are_all_harmless(&chunks, harmless)))
             && unavailable_by_node.into_iter().all(|(_, chunks)| chunks.is_ok_and(|chunks| chunks.is_empty())))
     }
 
@@ -74,6 +69,22 @@ impl CellAdminClient {
     }
 }
 
+#[derive(Clone, Copy)]
+enum HarmlessLoss {
+    DeletedObjects,
+    UnusedChunks,
+}
+
+/// A node's list of lost chunks may be truncated, but it ends with the chunks of deleted objects, of which the unused
+/// ones come last. If the list contains only such chunks, no other chunk was cut off.
+fn are_all_harmless(chunks: &[LostChunk], harmless: HarmlessLoss) -> bool {
+    let is_harmless = |chunk: &LostChunk| match harmless {
+        HarmlessLoss::DeletedObjects => chunk.object.is_deleted,
+        HarmlessLoss::UnusedChunks => chunk.is_unused,
+    };
+    !chunks.is_empty() && chunks.iter().all(|chunk| is_harmless(chunk) && chunk.object.is_unrecoverable)
+}
+
 /// Returns the objects of these chunks, without duplicates. An object is unrecoverable if any of its chunks is.
 /// Chunks that nothing needs are left out.
 pub fn damaged_objects(chunks: Vec<LostChunk>) -> Vec<DamagedObject> {
@@ -83,4 +94,34 @@ pub fn damaged_objects(chunks: Vec<LostChunk>) -> Vec<DamagedObject> {
             object.is_unrecoverable;
     }
     objects.into_iter().map(|(object, is_unrecoverable)| DamagedObject { is_unrecoverable, ..object }).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn chunk_of_deleted_object(is_unused: bool, is_unrecoverable: bool) -> LostChunk {
+        let object = DamagedObject {
+            account_id: "111111111111".parse().expect("an account id"),
+            bucket: None,
+            key: "key".into(),
+            version_id: None,
+            cell: "c1".parse().expect("a cell id"),
+            is_unrecoverable,
+            is_deleted: true,
+        };
+        LostChunk { id: (1, 0), object, portable_name: None, is_unused }
+    }
+
+    #[test]
+    fn chunk_that_a_rewind_may_need_is_not_an_unused_loss() {
+        let unused = chunk_of_deleted_object(true, true);
+        let chunks = [chunk_of_deleted_object(false, true), unused.clone()];
+        assert!(are_all_harmless(&chunks, HarmlessLoss::DeletedObjects));
+        assert!(!are_all_harmless(&chunks, HarmlessLoss::UnusedChunks));
+
+        assert!(are_all_harmless(&[unused], HarmlessLoss::UnusedChunks));
+        assert!(!are_all_harmless(&[chunk_of_deleted_object(true, false)], HarmlessLoss::UnusedChunks));
+        assert!(!are_all_harmless(&[], HarmlessLoss::UnusedChunks));
+    }
 }

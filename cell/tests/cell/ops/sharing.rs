@@ -76,6 +76,29 @@ async fn upload_stores_own_data_if_pack_with_duplicate_data_is_released() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn overwrite_does_not_match_packs_that_were_released_after_it_began() {
+    let cell = start_deduplicating_cell().await;
+    let data = random_bytes(2 * LOOKUP_BATCH_BYTES as usize);
+    cell.put(0, "key", data.clone()).await.expect("stored");
+
+    let node = cell.node(0).clone();
+    let caller = cell.root_caller(1);
+    let frame = data.clone();
+    let stream = stream::once(async move {
+        delete_object::run(&node, &caller, delete_request("key", WriteCondition::default())).await.expect("deleted");
+        node.index.linearizable_view(caller.deadline).await.expect("a quorum");
+        Ok(frame)
+    });
+
+    let len = Some(data.len() as u64);
+    let body = Body { stream: stream.boxed(), len, declared_digests: DeclaredDigests::default() };
+    let request = put_object::Request::new("bucket".into(), "key".into(), body);
+    put_object::run(cell.node(0), &cell.root_caller(1), request).await.expect("stored");
+    assert!(object_record(&cell, "key").await.manifest.is_some(), "the data was copied out of a released pack");
+    assert!(cell.get(1, "key").await.expect("readable") == data);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn slow_deduplicated_upload_releases_its_memory_and_still_finds_duplicates() {
     const BUDGET_BYTES: u32 = 16 << 20;
     let cell = start_deduplicating_cell().await;

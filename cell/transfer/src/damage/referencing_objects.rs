@@ -41,7 +41,7 @@ type ObjectsByChunk = BTreeMap<ChunkId, BTreeSet<ReferencingObject>>;
 /// The column family and key of a row.
 type RowKey = (u8, Bytes);
 
-/// What is known about the use of a lost chunk.
+/// The known use of a lost chunk.
 #[derive(Debug, PartialEq, Eq)]
 pub enum ChunkUse {
     /// The objects found so far that contain bytes of the chunk. If there is none yet, one object that references other

@@ -2,7 +2,7 @@
 //! a sequence number, its import step. An import series is the range of steps that one job may use, so starting a new
 //! series stops earlier jobs.
 
-use super::{TestCell, account, random_body};
+use super::{BUCKET, TestCell, account, random_body};
 use bulkhead_cell_index::{command::Command, undo::UndoCommand};
 use bulkhead_model::{Epoch, Timestamp};
 use bulkhead_transfer::{
@@ -59,4 +59,26 @@ async fn undo_log_is_complete_only_after_last_page() {
 
     let last_page: ExportedUndoPage = source.call_ok(Call::Undo(UndoCall::Export { position })).await;
     assert!(is_complete(last_page.position).await);
+}
+
+#[tokio::test]
+async fn exported_undo_page_pins_the_blobs_of_its_objects() {
+    let (source, target) = TestCell::start_pair().await;
+    let enable_undo_log = UndoCommand::SetDays { account: account(1), days: Some(7) };
+    source.transfer_service.execute(Command::Undo(enable_undo_log)).await.expect("the account exists");
+
+    let index = &source.transfer_service.node.index;
+    let view = index.linearizable_view(source.transfer_service.deadline()).await.expect("a quorum");
+    let bucket = view.bucket(BUCKET).expect("readable").expect("the bucket exists");
+    let object = view.object(bucket.id, "large").expect("readable").expect("the object exists");
+    let blob = object.layout.chunked_blobs().next().expect("the object has chunks");
+    drop(view);
+
+    source.put("large", random_body(3, 100)).await;
+    source.change_presence(PresenceCommand::Fence { epoch: Epoch(1) }).await.expect("the source serves the account");
+    assert!(!index.running_reads().is_pinned(blob));
+
+    let UndoStatus { position, .. } = target.call_ok(Call::Undo(UndoCall::Status)).await;
+    source.call_ok::<ExportedUndoPage>(Call::Undo(UndoCall::Export { position })).await;
+    assert!(index.running_reads().is_pinned(blob));
 }
