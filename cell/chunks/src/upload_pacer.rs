@@ -1,6 +1,7 @@
-//! Slows this node's uploads down to the rate at which the cell reclaims space. The rate is decided elsewhere.
+//! Slows this node's uploads and incoming transfers down to the rate at which the cell reclaims space. The rate is
+//! decided elsewhere.
 
-use bulkhead_cell_limits::space::{PACING_BURST, SPACE_POLL_INTERVAL};
+use bulkhead_cell_limits::space::{PACING_BURST, SPACE_POLL_INTERVAL, SPACE_WAIT_MAX};
 use bulkhead_service::env::Clock;
 use parking_lot::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -38,8 +39,35 @@ impl UploadPacer {
         self.total_bytes.load(Ordering::Relaxed)
     }
 
+    /// Runs `write`, which stores `bytes`, at the pace that the free space allows. While space is being reclaimed,
+    /// retries the errors that `is_lack_of_space` selects. Waits for up to [`SPACE_WAIT_MAX`] in total.
+    ///
+    /// # Errors
+    /// Returns the error of the last attempt.
+    pub async fn write<E, F: Future<Output = Result<(), E>>>(
+        &self,
+        bytes: u64,
+        clock: &Clock,
+        write: impl Fn() -> F,
+        is_lack_of_space: fn(&E) -> bool,
+    ) -> Result<(), E> {
+        let deadline = clock.now() + SPACE_WAIT_MAX;
+        self.wait_for_turn(bytes, clock, deadline).await;
+        let mut pause = SPACE_POLL_INTERVAL;
+        loop {
+            match write().await {
+                Err(error) if is_lack_of_space(&error) && self.pace().waits_for_space && clock.now() < deadline => {}
+                result => return result,
+            }
+
+            // Back off, because each attempt may send a chunk to other nodes.
+            sleep(pause.min(deadline.saturating_duration_since(clock.now()))).await;
+            pause = (pause * 2).min(SPACE_WAIT_MAX / 8);
+        }
+    }
+
     /// Waits until `bytes` may be written, but not beyond `deadline`.
-    pub async fn wait_for_turn(&self, bytes: u64, clock: &Clock, deadline: Instant) {
+    async fn wait_for_turn(&self, bytes: u64, clock: &Clock, deadline: Instant) {
         if bytes > 0
             && self.pace().bytes_per_second.is_some()
             && timeout_at(deadline, self.wait_in_queue(bytes, clock)).await.is_err()
@@ -91,5 +119,21 @@ mod tests {
         assert_eq!(seconds_for(100, 60).await, 9);
         assert_eq!(seconds_for(100, 3).await, 3);
         assert_eq!(pacer.total_bytes(), 30_000);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn write_waits_for_space_only_while_space_is_being_reclaimed() {
+        let clock = Env::for_tests(1).clock;
+        let pacer = UploadPacer::default();
+        let succeeds_with_space_after = async |delay: Duration| {
+            let freed_at = clock.now() + delay;
+            let write = || std::future::ready(if clock.now() < freed_at { Err("full") } else { Ok(()) });
+            pacer.write(1, &clock, write, |error| *error == "full").await.is_ok()
+        };
+
+        assert!(!succeeds_with_space_after(SPACE_WAIT_MAX / 2).await);
+        pacer.set_pace(UploadPace { bytes_per_second: None, waits_for_space: true });
+        assert!(succeeds_with_space_after(SPACE_WAIT_MAX / 2).await);
+        assert!(!succeeds_with_space_after(SPACE_WAIT_MAX * 2).await);
     }
 }

@@ -1,13 +1,11 @@
 //! Makes writes wait for space that the cell is reclaiming. A write is refused at once only if the live data does not
-//! fit, and otherwise after [`SPACE_WAIT_MAX`].
+//! fit, and otherwise after [`SPACE_WAIT_MAX`](bulkhead_cell_limits::space::SPACE_WAIT_MAX).
 //!
 //! A write with a body waits only after it has read some of the body, because a router gives up on a node that does not
 //! ask for the body.
 
 use super::{Caller, NodeContext, OpError};
-use bulkhead_cell_limits::space::{SPACE_POLL_INTERVAL, SPACE_WAIT_MAX};
 use bulkhead_model::{AccountId, rejection::Reason};
-use tokio::time::sleep;
 
 /// Rejects a write if disk space is low. Even a write without chunks grows the index on all nodes, and could otherwise
 /// use up the space that is reserved for the index and the Raft log.
@@ -17,7 +15,10 @@ pub(super) fn check_disk_space(node: &NodeContext) -> Result<(), OpError> {
 
 /// Passes on the result of a check for space, unless waiting may change it.
 pub(super) fn fail_unless_reclaiming(node: &NodeContext, result: Result<(), OpError>) -> Result<(), OpError> {
-    result.or_else(|error| if may_end_soon(node, &error) { Ok(()) } else { Err(error) })
+    match result {
+        Err(error) if is_lack_of_space(&error) && node.chunks.upload_pacer().pace().waits_for_space => Ok(()),
+        result => result,
+    }
 }
 
 /// Runs `write`, which stores `bytes`, at the pace that the free space allows. Retries it while it lacks space.
@@ -31,21 +32,7 @@ pub(super) async fn write_when_space_allows<F: Future<Output = Result<(), OpErro
     if caller.account == AccountId::PROBE {
         return write().await;
     }
-
-    let clock = &node.env.clock;
-    let deadline = clock.now() + SPACE_WAIT_MAX;
-    node.chunks.upload_pacer().wait_for_turn(bytes, clock, deadline).await;
-    let mut pause = SPACE_POLL_INTERVAL;
-    loop {
-        match write().await {
-            Err(error) if may_end_soon(node, &error) && clock.now() < deadline => {
-                // Back off, because each attempt may send a chunk to other nodes.
-                sleep(pause.min(deadline - clock.now())).await;
-                pause = (pause * 2).min(SPACE_WAIT_MAX / 8);
-            }
-            result => return result,
-        }
-    }
+    node.chunks.upload_pacer().write(bytes, &node.env.clock, write, is_lack_of_space).await
 }
 
 /// Waits until a write that stores `bytes` in the index, and no chunks, may be committed.
@@ -53,7 +40,6 @@ pub(super) async fn wait_for_index_space(node: &NodeContext, caller: &Caller, by
     write_when_space_allows(node, caller, bytes, || std::future::ready(check_disk_space(node))).await
 }
 
-fn may_end_soon(node: &NodeContext, error: &OpError) -> bool {
+fn is_lack_of_space(error: &OpError) -> bool {
     matches!(error, OpError::DiskFull | OpError::Overloaded(Reason::CodingBehind))
-        && node.chunks.upload_pacer().pace().waits_for_space
 }

@@ -9,6 +9,7 @@ use super::{
     pending_imports::PendingImport,
     translate::{self, TranslatedPage},
 };
+use bulkhead_cell_chunks::{ChunkId, PutError};
 use bulkhead_cell_index::{
     command::{Command, Rejection},
     move_state::{self, CopyPosition, ImportPage, MoveCommand},
@@ -263,11 +264,17 @@ impl TransferService {
             None => chunk.bytes,
         };
 
-        self.node
-            .chunks
-            .put(chunk_id(blob, blob_and_chunk_index.1), account, bytes, self.node.chunk_deadline())
-            .await?;
+        self.put_chunk(account, chunk_id(blob, blob_and_chunk_index.1), bytes).await?;
         self.pending_imports.record_stored(account, import_id, blob_and_chunk_index, self.node.env.clock.now())
+    }
+
+    /// Stores a chunk at the pace of tenants' uploads, and waits for space as they do. After a failure, the sender
+    /// would have to send all chunks of the page again.
+    pub(super) async fn put_chunk(&self, account: AccountId, id: ChunkId, bytes: Bytes) -> Result<(), PutError> {
+        let node = &self.node;
+        let put = || node.chunks.put(id, account, bytes.clone(), node.chunk_deadline());
+        let is_disk_full = |error: &PutError| matches!(error, PutError::DiskFull);
+        node.chunks.upload_pacer().write(bytes.len() as u64, &node.env.clock, put, is_disk_full).await
     }
 
     /// Stores what is left of a chunk of `blob` that is unrecoverable at its source, and records the chunk as lost.

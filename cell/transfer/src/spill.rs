@@ -128,7 +128,7 @@ impl TransferService {
 
     async fn store_spilled(&self, account: AccountId, spilled_bodies: SpilledBodies) -> Result<(), TransferError> {
         self.check_space(WriteKind::Transfer, spilled_bodies.0.values().map(|body| body.len() as u64).sum())?;
-        let put = |(blob, body)| self.node.chunks.put(chunk_id(blob, 0), account, body, self.node.chunk_deadline());
+        let put = |(blob, body)| self.put_chunk(account, chunk_id(blob, 0), body);
         Ok(stream::iter(spilled_bodies.0)
             .map(Ok)
             .try_for_each_concurrent(CONCURRENT_INLINE_CONVERSIONS_MAX, put)

@@ -10,7 +10,7 @@ pub mod render;
 
 pub use long_poll::{LongPollWaiters, ReceiveOptions, receive};
 
-use super::{Caller, NodeContext, OpError, context::recorded_outcome};
+use super::{Caller, NodeContext, OpError, context::recorded_outcome, space_wait};
 use bulkhead_cell_index::{
     command::{Command, CommandResponse, Rejection},
     index::RequestMetadata,
@@ -40,10 +40,6 @@ pub async fn send(
     (destination, created_at): (MessageDestination, Timestamp),
     messages: &[(MessageContent, Option<u32>)],
 ) -> Result<Vec<MessageId>, OpError> {
-    if node.chunks.is_space_scarce() && recorded_outcome(&node.index.local_view(), caller)?.is_none() {
-        return Err(OpError::DiskFull);
-    }
-
     let account_key = node.get_or_create_account_key(caller, caller.account).await?;
     let encrypt_message = |(index, (content, delay_seconds)): (usize, &(MessageContent, _))| NewMessage {
         id: MessageId(caller.nth_request_id(index).0.to_be_bytes()).with_uuid_bits(),
@@ -52,6 +48,14 @@ pub async fn send(
     };
 
     let messages: Vec<_> = messages.iter().enumerate().map(encrypt_message).collect();
+    let bytes = messages.iter().map(|message| message.encrypted_body.len() as u64).sum();
+    // A retry must get the outcome of its first attempt, even if there is no space.
+    if let Err(error) = caller.await_input_before_commit(space_wait::wait_for_index_space(node, caller, bytes)).await
+        && recorded_outcome(&node.index.local_view(), caller)?.is_none()
+    {
+        return Err(error);
+    }
+
     let ids = messages.iter().map(|message| message.id).collect();
     let command = Command::Queue(
         caller.account,

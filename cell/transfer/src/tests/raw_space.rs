@@ -90,3 +90,9 @@ async fn move_from_replicated_cell_waits_for_erasure_coding() {
     target.complete_move_from(&source).await;
     assert!(target.has_object_with_body("eighth", &random_body(8, LARGE_OBJECT_BYTES)).await);
 }
+
+#[tokio::test]
+async fn chunks_of_a_move_count_toward_the_pace_of_uploads() {
+    let (_source, target) = TestCell::start_caught_up_pair().await;
+    assert!(target.transfer_service.node.chunks.upload_pacer().total_bytes() >= LARGE_OBJECT_BYTES as u64);
+}
