@@ -106,6 +106,11 @@ impl ChunkStore {
         self.inner.disk_space.is_scarce.load(Ordering::Relaxed)
     }
 
+    /// Returns the number of consecutive rounds of status reports in which `node` has not responded.
+    pub fn missed_status_rounds(&self, node: NodeId) -> u32 {
+        self.inner.disk_space.node_states.lock().get(&node).map_or(0, |state| state.consecutive_failed_polls)
+    }
+
     pub fn upload_pacer(&self) -> &UploadPacer {
         &self.inner.upload_pacer
     }

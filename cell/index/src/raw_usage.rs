@@ -10,7 +10,7 @@ use bulkhead_raft_store::StoreError;
 #[derive(Debug, Clone, Copy, Default)]
 pub struct UnfreedGarbage {
     pub raw_bytes: u64,
-    /// What the index counted at the time of the measurement.
+    /// The garbage that the index counted at the time of the measurement.
     pub of_raw_bytes: u64,
 }
 

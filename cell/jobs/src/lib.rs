@@ -32,6 +32,7 @@ pub mod stats;
 pub mod throttling;
 pub mod ticks;
 pub mod undo;
+mod upgrade;
 pub mod upload_epochs;
 pub mod usage;
 pub mod webhooks;

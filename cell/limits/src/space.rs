@@ -41,6 +41,9 @@ pub const SPACE_POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// An upload that was not preceded by others may use this much time of the allowed rate at once.
 pub const PACING_BURST: Duration = Duration::from_millis(250);
 
+/// After a node has missed this many rounds of status reports, garbage is freed without regard to its reads. A round
+/// takes a second.
+pub const MISSED_ROUNDS_UNTIL_READS_ARE_IGNORED: u32 = 60;
 /// The pages of garbage rows that one step examines.
 pub const SURVEYED_PAGES_MAX: usize = 64;
 /// The deleted blobs that a node can list as being read. Beyond that, later garbage waits for those reads too.

@@ -1,8 +1,9 @@
 //! Frees the full copies of erasure-coded blobs. The leader decides when, and each node frees its own copies.
 //!
 //! Invariant: the leader marks the copies of a blob as freeable only if every node reports that it has its shards.
-//! It waits for the grace period first, unless space is short; a read that finds no copy uses the shards. A node that
-//! misses the decision frees its copies in its next [census](crate::census), which compares its chunks with the index.
+//! The leader waits for the grace period first, unless space is short; a read that finds no copy uses the shards. A
+//! node that misses the decision frees its copies in its next [census](crate::census), which compares its chunks with
+//! the index.
 
 use super::{QueueScan, commit, next_page_start, read_page, topology_if_ready};
 use crate::{IndexError, Job, JobContext, JobProgress, chunk_survey::ChunkSurvey, garbage::chunks_of};

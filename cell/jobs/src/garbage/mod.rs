@@ -41,7 +41,7 @@ pub struct GarbagePage {
     pub end: GarbagePosition,
 }
 
-/// What is to be done with garbage rows.
+/// The action to take on garbage rows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum GarbageAction {
     /// A row is delayed while a read uses its blob.

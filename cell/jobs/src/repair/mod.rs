@@ -74,6 +74,13 @@ impl Job for Repair {
         let rate_limit = |class| self.rate_limit(class);
         let RoundSummary { repaired, failed, lost, unavailable, waiting } =
             RepairRound::new(chunks, stats, &env.clock, &rate_limit).run(&missing).await;
+        if lost > 0 {
+            // A node that could not reach this one has ignored the pin, so check that the lost chunks are still needed.
+            let mut lost_copies = chunks.repair_queue().list();
+            lost_copies.retain(|copy| chunks.repair_queue().is_lost(copy.chunk_id));
+            self.filter_needed(lost_copies).await?;
+        }
+
         stats.set_chunks_without_intact_copy((chunks.repair_queue().lost_chunks().len() + unavailable.len()) as u64);
         if repaired >= REPAIR_COPIES_TO_SKIP_PAUSE {
             return Ok(Duration::ZERO);

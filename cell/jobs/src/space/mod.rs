@@ -10,7 +10,7 @@ mod reports;
 #[cfg(test)]
 mod tests;
 
-use super::{IndexError, Job, JobContext, JobProgress, execute, read_blocking};
+use super::{IndexError, Job, JobContext, JobProgress, execute, read_blocking, upgrade::FULL_FREE_MARGIN};
 use bulkhead_cell_index::{
     blob_liveness::BlobLiveness, command::Command, index::IndexHandle, keys, raw_usage::UnfreedGarbage,
     running_reads::UnreadGarbage,
@@ -18,7 +18,8 @@ use bulkhead_cell_index::{
 use bulkhead_cell_limits::{
     COMMIT_TIMEOUT,
     space::{
-        INDEX_COMPACTION_PAUSE_FACTOR, INDEX_COMPACTION_PAUSE_MIN, RECLAIM_TIME, SHORT_SPACE_INTERVAL, SPACE_INTERVAL,
+        INDEX_COMPACTION_PAUSE_FACTOR, INDEX_COMPACTION_PAUSE_MIN, MISSED_ROUNDS_UNTIL_READS_ARE_IGNORED, RECLAIM_TIME,
+        SHORT_SPACE_INTERVAL, SPACE_INTERVAL,
     },
 };
 use bulkhead_cell_ops::spool::Spool;
@@ -62,7 +63,7 @@ impl SpacePolicy {
     }
 }
 
-/// What the controller shares with the other jobs.
+/// The state that the controller shares with the other jobs.
 #[derive(Debug, Default)]
 pub struct SharedSpaceState {
     policy: Mutex<SpacePolicy>,
@@ -75,13 +76,19 @@ impl SharedSpaceState {
     pub fn policy(&self) -> SpacePolicy {
         self.policy.lock().clone()
     }
+
+    fn add_unread_garbage(&self, garbage: &UnreadGarbage) {
+        let mut policy = self.policy.lock();
+        policy.unread_garbage = Arc::new(policy.unread_garbage.union(garbage));
+        self.garbage_became_unread.notify_one();
+    }
 }
 
-/// How far the garbage job has come.
+/// The progress of the garbage job.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct GarbageProgress {
     pub freed_before: Timestamp,
-    /// The raw bytes of the earlier garbage that it has left for running reads.
+    /// The raw bytes of the earlier garbage that the job has left for running reads.
     pub in_use_raw_bytes: u64,
 }
 
@@ -151,7 +158,7 @@ impl SpaceController {
     }
 
     /// Combines the reports of all members into this node's policy.
-    fn publish_policy(&self, decision: Decision, reports: Vec<Option<NodeReport>>, node_rate: u64) {
+    fn publish_policy(&self, decision: Decision, reports: &[Option<NodeReport>], node_rate: u64) {
         let JobContext { chunks, stats, .. } = &self.cx;
         let cell_rate = self.observation.written_bytes_per_second;
         let requests: Vec<_> = reports.iter().map(|report| report.as_ref()?.request).collect();
@@ -164,23 +171,33 @@ impl SpaceController {
         policy.decision = Some(decision);
         policy.history_bytes_max = request.map(|request| request.history_bytes_max);
         policy.disk_bytes_per_second = cell_rate / disks_per_az.max(1);
-
-        if decision.is_space_short {
-            let unread_garbage = unread_by_all(reports, self.index_time);
-            policy.unread_garbage = Arc::new(policy.unread_garbage.union(&unread_garbage));
-            stats.space.garbage_became_unread.notify_one();
-        }
     }
 }
 
-/// Returns the garbage that no node reads, which is none unless every node has reported. A report from the future was
-/// made before the index's time was set back, or by a node that is ahead of this one.
-fn unread_by_all(reports: Vec<Option<NodeReport>>, index_time: Timestamp) -> UnreadGarbage {
-    let unread_by_node = |report: Option<NodeReport>| {
-        report.map(|report| report.unread_garbage).filter(|unread| unread.released_before <= index_time)
-    };
-    let sets = reports.into_iter().map(|report| unread_by_node(report).unwrap_or_default());
-    sets.reduce(UnreadGarbage::intersection).unwrap_or_default()
+/// Returns the garbage that no node reads, or `None` if that is unknown. `missed_rounds` has an entry for each report.
+///
+/// A node that has been silent for long is left out, provided that a majority has reported. At worst, one of its reads
+/// fails and is retried. A node that responds without a report, as release 0.1.0 does, is never left out.
+fn unread_by_all(
+    reports: Vec<Option<NodeReport>>,
+    missed_rounds: impl IntoIterator<Item = u32>,
+    index_time: Timestamp,
+) -> Option<UnreadGarbage> {
+    if reports.iter().flatten().count() <= reports.len() / 2 {
+        return None;
+    }
+
+    let mut sets = Vec::new();
+    for (report, missed_rounds) in reports.into_iter().zip(missed_rounds) {
+        match report {
+            // A report from the future was made before the index's time was set back, or by a node that is ahead.
+            Some(report) if report.unread_garbage.released_before > index_time => sets.push(UnreadGarbage::default()),
+            Some(report) => sets.push(report.unread_garbage),
+            None if missed_rounds >= MISSED_ROUNDS_UNTIL_READS_ARE_IGNORED => {}
+            None => return None,
+        }
+    }
+    sets.into_iter().reduce(UnreadGarbage::intersection)
 }
 
 /// Reads the sizes of the cell's data, and tells the admission of uploads how much of the garbage is left.
@@ -249,6 +266,7 @@ impl Job for SpaceController {
                 0
             },
             are_dead_bytes_known: stats.snapshot().census.ended_at.is_some(),
+            is_upgrade_unfinished: !FULL_FREE_MARGIN.is_open_at(index.replica().format_version()),
             nodes_per_az: members.len().div_ceil(az_count.max(1)) as u64,
             capacity_bytes: self.capacity_bytes,
             is_coding: self.coded_at.is_some_and(|coded_at| now < coded_at + RECLAIM_TIME),
@@ -265,11 +283,18 @@ impl Job for SpaceController {
         });
         let reports = self.exchange.reports_of(&members, chunks.node());
         let is_any_node_short = reports.iter().flatten().any(|report| report.is_space_short);
-        let have_all_reported = reports.iter().all(Option::is_some);
-        self.publish_policy(decision, reports, node_rate);
+        self.publish_policy(decision, &reports, node_rate);
+
+        let missed_rounds = members.iter().map(|node| chunks.missed_status_rounds(*node));
+        let unread_garbage = unread_by_all(reports, missed_rounds, index_time);
+        if decision.is_space_short
+            && let Some(unread_garbage) = &unread_garbage
+        {
+            stats.space.add_unread_garbage(unread_garbage);
+        }
 
         // Only commands advance the index's time, and the newest garbage cannot be freed until it has advanced.
-        let is_garbage_stuck = is_any_node_short && have_all_reported && sizes.garbage_bytes > 0;
+        let is_garbage_stuck = is_any_node_short && unread_garbage.is_some() && sizes.garbage_bytes > 0;
         if is_garbage_stuck && index_time == previous_time && index.replica().is_leader() {
             execute(&index, Command::ExpireGarbage { rows: Vec::new() }, env.clock.now() + COMMIT_TIMEOUT).await?;
         }

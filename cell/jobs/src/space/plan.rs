@@ -16,7 +16,7 @@ use bulkhead_cell_limits::space::{
 };
 use serde::{Deserialize, Serialize};
 
-/// What a node has measured. Sizes of the cell count one copy, which is about what one AZ stores.
+/// The measurements of one node. Sizes of the cell count one copy, which is about what one AZ stores.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Observation {
     /// The node's disks for chunks. `None` if unknown.
@@ -27,6 +27,7 @@ pub struct Observation {
     pub spooled_bytes: u64,
     /// After a start, dead chunks count as used until the first census has ended.
     pub are_dead_bytes_known: bool,
+    pub is_upgrade_unfinished: bool,
     pub nodes_per_az: u64,
     pub capacity_bytes: u64,
     pub stored_bytes: u64,
@@ -42,7 +43,7 @@ pub struct Observation {
     pub written_bytes_per_second: u64,
 }
 
-/// What a node does itself, and what it asks of the cell.
+/// A node's own actions, and its request to the cell.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Decision {
     /// Whether garbage and the copies of coded blobs are freed without waiting for the grace period.
@@ -56,11 +57,11 @@ pub struct Decision {
     pub request: Option<SpaceRequest>,
 }
 
-/// What one node's disks allow the whole cell to do.
+/// The limits that one node's disks put on the whole cell.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SpaceRequest {
-    /// The disk space that the undo logs may take. It is a size and not an amount to drop, so that acting twice on one
-    /// request drops no more history.
+    /// The disk space that the undo logs may take. Unlike with an amount to drop, acting twice on one request drops no
+    /// more history.
     pub history_bytes_max: u64,
     pub upload_bytes_per_second_max: u64,
     /// Whether the node accepts uploads now, or would after reclaiming everything.
@@ -89,7 +90,9 @@ pub fn decide(observation: &Observation) -> Decision {
     let free_bytes = disks.free_bytes.min(index_shortfall.unwrap_or(i64::MAX));
     let does_live_data_fit = free_bytes.saturating_add(reclaimable_bytes + node_history_bytes) >= 0;
 
-    let wanted_bytes = if observation.are_dead_bytes_known { margin.total_bytes } else { margin.free_bytes };
+    // With less than the free part of the margin, the dead space could be too scattered to be compacted.
+    let wants_whole_margin = observation.are_dead_bytes_known && !observation.is_upgrade_unfinished;
+    let wanted_bytes = if wants_whole_margin { margin.total_bytes } else { margin.free_bytes };
     let surplus_bytes = (disks.free_bytes - signed(wanted_bytes)).min(index_shortfall.unwrap_or(i64::MAX));
     let surplus_bytes = surplus_bytes.saturating_add(reclaimable_bytes);
     // History is kept if dropping all of it would not let uploads continue, as when another program fills the disk.

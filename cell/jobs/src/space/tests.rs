@@ -82,6 +82,13 @@ fn history_is_kept_if_dropping_it_would_not_help_or_dead_space_is_unknown() {
 }
 
 #[test]
+fn unfinished_upgrade_drops_history_only_for_the_space_that_must_be_free() {
+    let during_upgrade = |free_bytes| Observation { is_upgrade_unfinished: true, ..node(free_bytes, 0, 0, 1_000) };
+    assert_eq!([400, 200, 150].map(|free_bytes| dropped_history(during_upgrade(free_bytes))), [0, 0, 50]);
+    assert!(!decide(&during_upgrade(200)).shortens_journal);
+}
+
+#[test]
 fn full_index_disk_drops_only_its_shortfall() {
     let with_index_disk = |bytes| Observation { index_disk_free_bytes: Some(bytes), ..node(1_500, 0, 0, 1_000) };
     assert_eq!([0, -70].map(|bytes| dropped_history(with_index_disk(bytes))), [0, 70]);
@@ -145,15 +152,29 @@ fn history_of_empty_objects_is_limited_by_its_records() {
     assert_eq!(limit, UndoSize { bytes: 40 * 4_096, records: u64::MAX });
 }
 
+fn report_of_garbage_before(time: u64) -> Option<NodeReport> {
+    let unread_garbage = UnreadGarbage { released_before: Timestamp(time), ..UnreadGarbage::default() };
+    Some(NodeReport { unread_garbage, ..NodeReport::default() })
+}
+
+fn unread_before(reports: [Option<NodeReport>; 3], missed_rounds: [u32; 3]) -> Option<u64> {
+    unread_by_all(reports.into(), missed_rounds, Timestamp(10)).map(|unread| unread.released_before.0)
+}
+
 #[test]
-fn garbage_is_unread_only_if_every_node_says_so() {
-    let report = |time| {
-        let unread_garbage = UnreadGarbage { released_before: Timestamp(time), ..UnreadGarbage::default() };
-        Some(NodeReport { unread_garbage, ..NodeReport::default() })
-    };
-    let times = [report(7), None, report(11)]
-        .map(|other| unread_by_all(vec![report(9), other], Timestamp(10)).released_before.0);
-    assert_eq!(times, [7, 0, 0]);
+fn garbage_is_unread_only_if_every_responding_node_says_so() {
+    let report = report_of_garbage_before;
+    let times = [report(7), None, report(11)].map(|other| unread_before([report(9), report(8), other], [0; 3]));
+    assert_eq!(times, [Some(7), None, Some(0)]);
+}
+
+#[test]
+fn majority_stops_waiting_for_the_reads_of_a_silent_node() {
+    let report = report_of_garbage_before;
+    let rounds = MISSED_ROUNDS_UNTIL_READS_ARE_IGNORED;
+    assert_eq!(unread_before([report(9), report(8), None], [0, 0, rounds - 1]), None);
+    assert_eq!(unread_before([report(9), report(8), None], [0, 0, rounds]), Some(8));
+    assert_eq!(unread_before([report(9), None, None], [0, rounds, rounds]), None, "this node may be cut off");
 }
 
 #[test]
