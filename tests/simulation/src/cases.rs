@@ -40,7 +40,7 @@ const CELL_CASES: &[Case] = &[
         run_seed_range(CodingScenario::CodingFallsBehind.first_seed(), 1)
     }),
     ("overwrites_are_never_refused_while_the_live_data_fits", || {
-        run_seed_range(CodingScenario::Overwrites(SmallSpace::StandaloneDisk).first_seed(), 4)
+        run_seed_range(CodingScenario::Overwrites(SmallSpace::StandaloneDisk).first_seed(), 5)
     }),
     ("coding_follows_a_lifecycle_transition", || run_seed_range(CodingScenario::LifecycleTransition.first_seed(), 1)),
     ("coding_survives_replacements_in_cells_of_three_and_nine", || {
@@ -60,6 +60,9 @@ const FLEET_CASES: &[Case] = &[
     }),
     ("objects_whose_bytes_survive_a_disaster_are_recovered", || {
         runner::run_disaster_seeds(if is_extended_test_run() { 300 } else { 6 })
+    }),
+    ("backups_rewinds_and_moves_work_while_garbage_is_freed_early", || {
+        replay(with_extended_extras(&["1 0:short-space:0:0"], &["12 0:short-space:0:0"]))
     }),
     ("health_reports_an_unusable_root_key", || replay(["3 0:key-service-fails:0:1"])),
     ("move_waits_for_chunks_on_unmounted_disks", || {

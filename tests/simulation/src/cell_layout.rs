@@ -91,7 +91,7 @@ impl CellLayout {
             if let CodingScenario::Overwrites(small_space) = scenario {
                 let layout = match small_space {
                     SmallSpace::StandaloneDisk => Self { is_standalone: true, ..Self::MINIMAL },
-                    SmallSpace::ReplicatedDisks => Self::MINIMAL,
+                    SmallSpace::ReplicatedDisks | SmallSpace::ReplicatedDisksWithNodeDown => Self::MINIMAL,
                     SmallSpace::CodedDisks => coded,
                     SmallSpace::CodedCapacity => Self { has_tiny_capacity: true, ..coded },
                 };

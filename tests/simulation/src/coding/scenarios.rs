@@ -61,11 +61,12 @@ impl CodingScenario {
         Self::CodingFallsBehind,
         Self::LifecycleTransition,
     ];
-    const WITH_OVERWRITES: [Self; 4] = [
+    const WITH_OVERWRITES: [Self; 5] = [
         Self::Overwrites(SmallSpace::StandaloneDisk),
         Self::Overwrites(SmallSpace::ReplicatedDisks),
         Self::Overwrites(SmallSpace::CodedDisks),
         Self::Overwrites(SmallSpace::CodedCapacity),
+        Self::Overwrites(SmallSpace::ReplicatedDisksWithNodeDown),
     ];
     const WITH_REPLACEMENTS: [Self; 2] = [Self::ReplacementsInThreeNodeCell, Self::ReplacementsInNineNodeCell];
 

@@ -33,6 +33,8 @@ pub const DISASTER_STEP: &str = "disaster";
 pub const WORKERS_REPLICATION_STEP: &str = "workers-replicas";
 /// Selects the scenario in which the fleet starts as a standalone server, and only later gets ordinary cells.
 pub const STANDALONE_STEP: &str = "standalone";
+/// Selects the scenario with two cells whose disks are short of space, and whose grace period is longer than the run.
+pub const SHORT_SPACE_STEP: &str = "short-space";
 
 pub const LARGE_CELL_NODES: usize = 9;
 
@@ -54,6 +56,7 @@ pub struct FleetLayout {
     /// outside both regions.
     pub has_built_in_worker: bool,
     pub is_disaster: bool,
+    pub is_space_short: bool,
     pub has_standalone_cell: bool,
     /// Whether the run has snapshots, copies and wrong clocks. Its fleet has one cell, one router and no workers.
     pub has_timelines: bool,
@@ -93,6 +96,7 @@ impl FleetLayout {
             has_old_index_format: has_step(&[OLD_LARGE_CELL_STEP]),
             has_built_in_worker: seed % 4 == 3 && !has_step(&[WORKERS_REPLICATION_STEP]),
             is_disaster: has_step(&[DISASTER_STEP]),
+            is_space_short: has_step(&[SHORT_SPACE_STEP]),
             has_standalone_cell: has_step(&[STANDALONE_STEP]),
             has_timelines: seed >= timelines::FIRST_SEED,
             has_deduplication: has_step(&["put-overlapping", "copy-range"]),
@@ -111,6 +115,8 @@ impl FleetLayout {
             }
         } else if layout.has_standalone_cell {
             Self { cell_count: 0, first_cell_node_count: 1, control_plane_node_count: 1, ..layout }
+        } else if layout.is_space_short {
+            Self { cell_count: 2, ..layout }
         } else {
             layout
         }
@@ -176,6 +182,10 @@ impl FleetLayout {
             let bytes = disk_slots::DISK_BYTES;
             blueprint.hardware.disks = Some(Disks { count, bytes, bytes_per_second: 1 << 30, seek_ms: 0 });
             blueprint.hardware.index_disk_bytes = Some(bytes);
+        }
+
+        if self.is_space_short {
+            blueprint.background.grace_seconds = 4 * 60 * 60;
         }
 
         if self.has_deduplication {

@@ -4,7 +4,7 @@
 use super::{
     features::{self, Actor, Feature, Invariant, endpoints, timelines},
     history::{DAY_MS, Event, History, MINUTE_MS, Outcome},
-    layout::{DISASTER_STEP, FleetLayout},
+    layout::{DISASTER_STEP, FleetLayout, SHORT_SPACE_STEP},
     object_audit,
     programs::{self, Program, REGIONS, ROUTER_HOSTS, WORKER_HOSTS},
     provisioner::SimulatedProvisioner,
@@ -100,6 +100,7 @@ impl Fleet {
             features: match layout {
                 _ if layout.has_timelines => features::for_timelines(),
                 _ if layout.is_disaster => features::for_disaster_scenario(),
+                _ if layout.is_space_short => features::for_short_space_scenario(),
                 _ if layout.has_standalone_cell => features::for_standalone_scenario(),
                 _ if layout.is_single_large_cell() => features::for_single_large_cell(),
                 _ => features::all(),
@@ -123,9 +124,10 @@ impl Fleet {
             return timelines::run(self, steps).await;
         }
 
-        // A disaster run has its own checks. Its other steps only select the machine layout and are not performed.
-        if let Some(disaster) = steps.iter().find(|step| step.action.name == DISASTER_STEP) {
-            return self.perform_step(*disaster).await;
+        // These scenarios have their own checks. The other steps only select the machine layout and are not performed.
+        if let Some(scenario) = steps.iter().find(|step| [DISASTER_STEP, SHORT_SPACE_STEP].contains(&step.action.name))
+        {
+            return self.perform_step(*scenario).await;
         }
 
         steps.iter().map(|step| self.perform_step(*step)).collect::<FuturesUnordered<_>>().count().await;

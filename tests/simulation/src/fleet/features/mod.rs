@@ -44,6 +44,7 @@ mod rewind;
 mod root_keys;
 mod secrets;
 mod sharing;
+mod short_space;
 mod standalone;
 mod standbys;
 pub mod timelines;
@@ -98,6 +99,7 @@ pub fn all() -> Vec<Box<dyn Feature>> {
         Box::<rekeys::Rekeys>::default(),
         Box::new(declarations::Declarations),
         Box::new(timelines::Timelines),
+        Box::new(short_space::ShortSpace),
     ]
 }
 
@@ -124,6 +126,18 @@ pub fn for_disaster_scenario() -> Vec<Box<dyn Feature>> {
         Box::new(objects::Objects),
         Box::new(disasters::Disasters(store.pack_files())),
         Box::new(store),
+    ]
+}
+
+/// Returns the features for the scenario in which disk space is short.
+pub fn for_short_space_scenario() -> Vec<Box<dyn Feature>> {
+    vec![
+        Box::new(cells::Cells),
+        Box::new(accounts::Accounts),
+        Box::new(objects::Objects),
+        Box::<backup_store::BackupStore>::default(),
+        Box::<rewind::Rewinds>::default(),
+        Box::new(short_space::ShortSpace),
     ]
 }
 
