@@ -89,6 +89,12 @@ fn unfinished_upgrade_drops_history_only_for_the_space_that_must_be_free() {
 }
 
 #[test]
+fn uploads_to_a_full_disk_wait_while_the_copies_of_coded_blobs_are_freed() {
+    let full_disk = |is_coding| Observation { is_coding, ..node(-10, 0, 0, 0) };
+    assert_eq!([false, true].map(|is_coding| request(full_disk(is_coding)).does_live_data_fit), [false, true]);
+}
+
+#[test]
 fn full_index_disk_drops_only_its_shortfall() {
     let with_index_disk = |bytes| Observation { index_disk_free_bytes: Some(bytes), ..node(1_500, 0, 0, 1_000) };
     assert_eq!([0, -70].map(|bytes| dropped_history(with_index_disk(bytes))), [0, 70]);
