@@ -223,6 +223,7 @@ fn observe_sizes(
         history_bytes: plan::history_bytes(cell_state.undo_logs.size),
         history_body_bytes: cell_state.undo_logs.size.bytes,
         garbage_bytes: garbage_raw_bytes / AZS_PER_RAW_BYTE + raw_usage.copies_and_shards,
+        garbage_in_use_bytes: in_use_raw_bytes / AZS_PER_RAW_BYTE,
         is_coding: raw_usage.copies_and_shards > 0,
         is_raw_space_low: budget.is_some_and(|budget| budget.is_low_on_space(raw_usage)),
         ..Observation::default()

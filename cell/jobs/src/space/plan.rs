@@ -36,6 +36,8 @@ pub struct Observation {
     pub history_body_bytes: u64,
     /// Released blobs, and the copies of coded blobs, that can be freed as soon as space is short.
     pub garbage_bytes: u64,
+    /// Released blobs that can be freed once a download or a transfer has read them.
+    pub garbage_in_use_bytes: u64,
     /// Whether a coded cell is running out of raw space.
     pub is_raw_space_low: bool,
     /// Whether blobs were coded recently. Their copies count as used from when they may be freed until they are.
@@ -88,7 +90,8 @@ pub fn decide(observation: &Observation) -> Decision {
     // The index's disk needs only its reserve, because chunks go to the node's other disks when it fills up.
     let index_shortfall = observation.index_disk_free_bytes.filter(|free_bytes| *free_bytes < 0);
     let free_bytes = disks.free_bytes.min(index_shortfall.unwrap_or(i64::MAX));
-    let does_live_data_fit = free_bytes.saturating_add(reclaimable_bytes + node_history_bytes) >= 0;
+    let not_live_bytes = reclaimable_bytes + node_history_bytes + signed(observation.garbage_in_use_bytes / nodes);
+    let does_live_data_fit = free_bytes.saturating_add(not_live_bytes) >= 0;
 
     // With less than the free part of the margin, the dead space could be too scattered to be compacted.
     let wants_whole_margin = observation.are_dead_bytes_known && !observation.is_upgrade_unfinished;
@@ -104,7 +107,7 @@ pub fn decide(observation: &Observation) -> Decision {
 
     // Slowing uploads is pointless if they are simply using up the last free space.
     let is_disk_short = free_bytes < signed(margin.total_bytes);
-    let is_paced = is_disk_short && does_live_data_fit && reclaimable_bytes + node_history_bytes > free_bytes.max(0);
+    let is_paced = is_disk_short && does_live_data_fit && not_live_bytes > free_bytes.max(0);
     let paced_bytes = free_bytes.max(signed(disks.extent_bytes / PACED_EXTENT_DIVISOR)).unsigned_abs();
     let upload_bytes_per_second_max =
         if is_paced { paced_bytes.saturating_mul(nodes) / FREE_SPACE_LIFETIME.as_secs() } else { u64::MAX };

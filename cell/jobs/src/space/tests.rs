@@ -95,6 +95,13 @@ fn uploads_to_a_full_disk_wait_while_the_copies_of_coded_blobs_are_freed() {
 }
 
 #[test]
+fn uploads_are_slowed_and_wait_while_a_backup_still_reads_the_garbage() {
+    let during_backup = |free_bytes| request(Observation { garbage_in_use_bytes: 300, ..node(free_bytes, 0, 0, 0) });
+    assert!(during_backup(100).upload_bytes_per_second_max < u64::MAX);
+    assert_eq!([-300, -301].map(|free_bytes| during_backup(free_bytes).does_live_data_fit), [true, false]);
+}
+
+#[test]
 fn full_index_disk_drops_only_its_shortfall() {
     let with_index_disk = |bytes| Observation { index_disk_free_bytes: Some(bytes), ..node(1_500, 0, 0, 1_000) };
     assert_eq!([0, -70].map(|bytes| dropped_history(with_index_disk(bytes))), [0, 70]);
