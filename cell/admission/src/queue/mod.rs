@@ -90,16 +90,21 @@ pub enum EnqueueResult<T> {
     Rejected(T),
 }
 
-#[derive(Default)]
 struct AccountState {
     /// The virtual time at which the account's last served work ends.
     virtual_time: u64,
     new_request_count: usize,
     stage_count: usize,
-    /// Set after a `LaterStage` was served, so that a new request is served next.
+    /// Set at first and after a `LaterStage` was served, so that a new request is served next.
     new_request_is_next: bool,
     /// The account's entry in [`FairQueue::turns`], if it has waiting work.
     turn: Option<Turn>,
+}
+
+impl Default for AccountState {
+    fn default() -> Self {
+        Self { virtual_time: 0, new_request_count: 0, stage_count: 0, new_request_is_next: true, turn: None }
+    }
 }
 
 /// The next work of an account. Turns sort in the order in which they are served.

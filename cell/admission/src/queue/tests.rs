@@ -182,7 +182,7 @@ fn later_stages_and_new_requests_alternate_despite_early_stages() {
         }
     }
 
-    assert_eq!(served, [20, 0, 21, 10, 1, 22, 11, 2, 23, 12]);
+    assert_eq!(served, [20, 10, 0, 21, 11, 1, 22, 12, 2, 23]);
 }
 
 #[test]
