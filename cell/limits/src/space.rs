@@ -22,8 +22,8 @@ pub const FREE_EXTENTS_MIN: u64 = 2;
 pub const SHORT_SPACE_COMPACTION_LIVE_PERCENT: u128 = 95;
 /// The index is compacted if less than this share of the margin is free, and its inline bodies take at least as much.
 pub const INDEX_COMPACTION_MARGIN_DIVISOR: u64 = 2;
-/// The shortest pause between two compactions of the index, absolute and as a multiple of the last one's duration.
-pub const INDEX_COMPACTION_PAUSE_MIN: Duration = Duration::from_secs(2);
+/// The shortest pause between two compactions of the index, and the multiple of the duration of one that freed nothing.
+pub const INDEX_COMPACTION_PAUSE_MIN: Duration = Duration::from_secs(1);
 pub const INDEX_COMPACTION_PAUSE_FACTOR: u32 = 3;
 /// The share of its disk that the change journal keeps by default while history is being dropped.
 pub const SHORT_SPACE_JOURNAL_DIVISOR: u64 = 128;

@@ -322,7 +322,8 @@ impl Replica {
 
     /// Frees some of the disk space of deleted large values, if such values take more than `bytes_min`. Rewrites
     /// their keys and up to a tenth of the values, so call it only when space is short. Does nothing if the state is
-    /// damaged, because a compaction that reads the damage stops the replica before it can be repaired.
+    /// damaged, because a compaction that reads the damage stops the replica before it can be repaired. Returns
+    /// whether space was freed.
     ///
     /// # Errors
     /// Fails if a file cannot be written, or if the replica has stopped.
@@ -330,19 +331,28 @@ impl Replica {
         &self,
         bytes_min: u64,
         tasks: &bulkhead_service::env::Tasks,
-    ) -> Result<(), crate::StoreError> {
+    ) -> Result<bool, crate::StoreError> {
         if self.damage_reason().is_some() {
-            return Ok(());
+            return Ok(false);
         }
 
         let store_error = |error: &dyn std::error::Error| crate::StoreError::Store(error.to_string());
         let store = Arc::clone(&self.inner.store);
         let reclaim = tasks.run_blocking_work(move || store.database().reclaim_large_values(bytes_min));
-        if reclaim.await.map_err(|error| store_error(&error))?? {
+        let has_freed = reclaim.await.map_err(|error| store_error(&error))??;
+        if has_freed {
             // The current checkpoint has hard links to the obsolete files.
             self.inner.raft.trigger().snapshot().await.map_err(|error| store_error(&error))?;
         }
-        Ok(())
+        Ok(has_freed)
+    }
+
+    /// Returns the bytes that [`Self::reclaim_large_values`] can free in the end. Blocks briefly.
+    ///
+    /// # Errors
+    /// Fails if the state cannot be read.
+    pub fn reclaimable_bytes(&self) -> Result<u64, crate::StoreError> {
+        self.inner.store.database().reclaimable_bytes()
     }
 
     /// Returns the status of the group as this node sees it.

@@ -207,6 +207,8 @@ pub const LEVEL0_COMPACTION_TRIGGER_FILES: i32 = 8;
 /// The percentages of garbage in blob files at which the state store starts and stops garbage collection.
 pub const BLOB_GC_START_PERCENT: u64 = 30;
 pub const BLOB_GC_STOP_PERCENT: u64 = 15;
+/// That collection runs only while the size of the blob files divided by this number is free.
+pub const BLOB_GC_AUTOMATIC_DIVISOR: u64 = 4;
 /// While disk space is short, garbage is collected from this percentage on.
 pub const BLOB_GC_SHORT_SPACE_PERCENT: u64 = 8;
 /// Such a collection needs this much free space, and rewrites at most the free space divided by this number.

@@ -224,6 +224,7 @@ fn observe_sizes(
         history_body_bytes: cell_state.undo_logs.size.bytes,
         garbage_bytes: garbage_raw_bytes / AZS_PER_RAW_BYTE + raw_usage.copies_and_shards,
         garbage_in_use_bytes: in_use_raw_bytes / AZS_PER_RAW_BYTE,
+        index_garbage_bytes: index.replica().reclaimable_bytes()?,
         is_coding: raw_usage.copies_and_shards > 0,
         is_raw_space_low: budget.is_some_and(|budget| budget.is_low_on_space(raw_usage)),
         ..Observation::default()
@@ -326,8 +327,10 @@ impl Job for IndexCompaction {
     async fn step(&mut self) -> Result<Duration, StoreError> {
         let JobContext { index, stats, env, .. } = &self.0;
         let started_at = env.clock.now();
-        if let Some(bytes_min) = stats.space.policy().decision.and_then(|decision| decision.compact_index_from_bytes) {
-            index.replica().reclaim_large_values(bytes_min, &env.tasks).await?;
+        if let Some(bytes_min) = stats.space.policy().decision.and_then(|decision| decision.compact_index_from_bytes)
+            && index.replica().reclaim_large_values(bytes_min, &env.tasks).await?
+        {
+            return Ok(INDEX_COMPACTION_PAUSE_MIN);
         }
         Ok(INDEX_COMPACTION_PAUSE_MIN.max((env.clock.now() - started_at) * INDEX_COMPACTION_PAUSE_FACTOR))
     }

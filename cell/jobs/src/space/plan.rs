@@ -38,6 +38,8 @@ pub struct Observation {
     pub garbage_bytes: u64,
     /// Released blobs that can be freed once a download or a transfer has read them.
     pub garbage_in_use_bytes: u64,
+    /// The space of deleted inline bodies that compacting this node's index can free.
+    pub index_garbage_bytes: u64,
     /// Whether a coded cell is running out of raw space.
     pub is_raw_space_low: bool,
     /// Whether blobs were coded recently. Their copies count as used from when they may be freed until they are.
@@ -90,7 +92,8 @@ pub fn decide(observation: &Observation) -> Decision {
     // The index's disk needs only its reserve, because chunks go to the node's other disks when it fills up.
     let index_shortfall = observation.index_disk_free_bytes.filter(|free_bytes| *free_bytes < 0);
     let free_bytes = disks.free_bytes.min(index_shortfall.unwrap_or(i64::MAX));
-    let not_live_bytes = reclaimable_bytes + node_history_bytes + signed(observation.garbage_in_use_bytes / nodes);
+    let slowly_freed_bytes = signed(observation.garbage_in_use_bytes / nodes + observation.index_garbage_bytes);
+    let not_live_bytes = reclaimable_bytes + slowly_freed_bytes + node_history_bytes;
     let does_live_data_fit = free_bytes.saturating_add(not_live_bytes) >= 0;
 
     // With less than the free part of the margin, the dead space could be too scattered to be compacted.

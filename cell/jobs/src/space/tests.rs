@@ -95,10 +95,13 @@ fn uploads_to_a_full_disk_wait_while_the_copies_of_coded_blobs_are_freed() {
 }
 
 #[test]
-fn uploads_are_slowed_and_wait_while_a_backup_still_reads_the_garbage() {
-    let during_backup = |free_bytes| request(Observation { garbage_in_use_bytes: 300, ..node(free_bytes, 0, 0, 0) });
-    assert!(during_backup(100).upload_bytes_per_second_max < u64::MAX);
-    assert_eq!([-300, -301].map(|free_bytes| during_backup(free_bytes).does_live_data_fit), [true, false]);
+fn uploads_are_slowed_and_wait_for_garbage_that_is_being_read_or_is_in_the_index() {
+    for (garbage_in_use_bytes, index_garbage_bytes) in [(300, 0), (0, 300)] {
+        let with_free =
+            |bytes| request(Observation { garbage_in_use_bytes, index_garbage_bytes, ..node(bytes, 0, 0, 0) });
+        assert!(with_free(100).upload_bytes_per_second_max < u64::MAX);
+        assert_eq!([-300, -301].map(|bytes| with_free(bytes).does_live_data_fit), [true, false]);
+    }
 }
 
 #[test]

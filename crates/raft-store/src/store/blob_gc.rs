@@ -10,8 +10,8 @@ use super::{
 };
 use crate::{
     limits::{
-        BLOB_GC_AGE_CUTOFF, BLOB_GC_DELETIONS_MIN, BLOB_GC_FREE_BYTES_MIN, BLOB_GC_FREE_SPACE_DIVISOR,
-        BLOB_GC_SHORT_SPACE_PERCENT, BLOB_GC_START_PERCENT, BLOB_GC_STOP_PERCENT,
+        BLOB_GC_AGE_CUTOFF, BLOB_GC_AUTOMATIC_DIVISOR, BLOB_GC_DELETIONS_MIN, BLOB_GC_FREE_BYTES_MIN,
+        BLOB_GC_FREE_SPACE_DIVISOR, BLOB_GC_SHORT_SPACE_PERCENT, BLOB_GC_START_PERCENT, BLOB_GC_STOP_PERCENT,
     },
     machine::{StateColumnFamily, StoreError},
 };
@@ -20,14 +20,10 @@ use parking_lot::Mutex;
 use rocksdb::{BottommostLevelCompaction, CompactOptions, DB};
 use std::{io, path::Path};
 
-/// The RocksDB option that enables blob garbage collection. It is off when a database is opened.
-const GC_OPTION: &str = "enable_blob_garbage_collection";
-/// The fraction of the blob files, oldest first, that a compaction rewrites while collection is on.
-const AGE_CUTOFF_OPTION: &str = "blob_garbage_collection_age_cutoff";
-
 /// Switches the garbage collection of blob files on and off for one column family with large values.
 pub(super) struct BlobGcSwitch {
     family: &'static str,
+    /// Collection is off when a database is opened.
     is_on: Mutex<bool>,
 }
 
@@ -38,47 +34,67 @@ impl BlobGcSwitch {
         large_value_families.map(|family| Self { family: family.name, is_on: Mutex::new(false) }).collect()
     }
 
-    /// Switches collection on or off by comparing the fraction of garbage with the thresholds.
+    /// Switches collection on or off by comparing the fraction of garbage with the thresholds. On a nearly full disk it
+    /// stays off, because RocksDB would rewrite file after file while the checkpoint keeps the old ones.
     pub fn update(&self, db: &DB) -> Result<(), StoreError> {
+        // A running `reclaim` has the lock, and leaves collection off.
+        let Some(mut is_on) = self.is_on.try_lock() else { return Ok(()) };
         let (garbage_bytes, total_bytes) = self.garbage_and_total_bytes(db)?;
-        self.switch(db, |is_on| should_collect(is_on, garbage_bytes, total_bytes))
+        let should_be_on = should_collect(*is_on, garbage_bytes, total_bytes)
+            && files::free_bytes(db.path()).map_err(measuring_error)? > total_bytes / BLOB_GC_AUTOMATIC_DIVISOR;
+        if should_be_on != *is_on {
+            self.set_options(db, should_be_on, BLOB_GC_AGE_CUTOFF, BLOB_GC_STOP_PERCENT)?;
+            *is_on = should_be_on;
+        }
+        Ok(())
+    }
+
+    /// Returns the bytes that repeated calls of [`Self::reclaim`] would free.
+    pub fn reclaimable_bytes(&self, db: &DB) -> Result<u64, StoreError> {
+        let (garbage_bytes, total_bytes) = self.garbage_and_total_bytes(db)?;
+        Ok(garbage_bytes.saturating_sub(total_bytes / 100 * BLOB_GC_SHORT_SPACE_PERCENT))
     }
 
     /// Compacts the family if its blob files take more than `bytes_min` and may hold garbage. If there is enough
-    /// garbage, also rewrites the oldest files, as far as the disk has space. Returns whether the files have shrunk.
+    /// garbage, also rewrites the oldest files, as far as the disk has space. Returns whether a file is obsolete.
     pub fn reclaim(&self, db: &DB, bytes_min: u64) -> Result<bool, StoreError> {
         let family = family_handle(db, self.family)?;
-        let (garbage_bytes, total_bytes) = self.garbage_and_total_bytes(db)?;
-        let is_on = u128::from(garbage_bytes) * 100 > u128::from(total_bytes) * u128::from(BLOB_GC_SHORT_SPACE_PERCENT);
+        let total_bytes = self.garbage_and_total_bytes(db)?.1;
+        let has_garbage = self.reclaimable_bytes(db)? > 0;
         // A deleted value counts as garbage only once a compaction has merged it with its deletion marker.
         let has_unmerged_deletions = self.property(db, "rocksdb.num-files-at-level0")? > 0
             || self.property(db, "rocksdb.num-deletes-active-mem-table")? >= BLOB_GC_DELETIONS_MIN;
-        if total_bytes <= bytes_min || !(is_on || has_unmerged_deletions) {
+        if total_bytes <= bytes_min || !(has_garbage || has_unmerged_deletions) {
             return Ok(false);
         }
 
         // RocksDB stops accepting writes if a flush or a compaction runs out of space.
-        let io_error = |error: io::Error| StoreError::Store(format!("cannot measure the blob files: {error}"));
-        let free_bytes = files::free_bytes(db.path()).map_err(io_error)?;
+        let free_bytes = files::free_bytes(db.path()).map_err(measuring_error)?;
         if free_bytes < BLOB_GC_FREE_BYTES_MIN {
             return Ok(false);
         }
 
         db.flush_cf(family).map_err(store_error)?;
         let total_bytes = self.garbage_and_total_bytes(db)?.1;
-        let set_age_cutoff =
-            |cutoff: f64| db.set_options_cf(family, &[(AGE_CUTOFF_OPTION, &cutoff.to_string())]).map_err(store_error);
-        set_age_cutoff(age_cutoff(&blob_file_sizes(db.path()).map_err(io_error)?, free_bytes))?;
-        self.switch(db, |_| is_on)?;
+        let sizes = blob_file_sizes(db.path()).map_err(measuring_error)?;
+        let file_count = files_to_rewrite(&sizes, free_bytes);
+        let rewrites = has_garbage && file_count > 0;
+        // RocksDB rounds the number of files down.
+        let age_cutoff = ((file_count as f64 + 0.5) / sizes.len().max(1) as f64).min(1.0);
+
+        // There is space for one rewrite, so RocksDB must not start further ones.
+        let mut is_on = self.is_on.lock();
+        self.set_options(db, rewrites, age_cutoff, 100)?;
+        *is_on = rewrites;
 
         let mut options = CompactOptions::default();
-        if is_on {
+        if rewrites {
             options.set_bottommost_level_compaction(BottommostLevelCompaction::ForceOptimized);
         }
         db.compact_range_cf_opt(family, None::<&[u8]>, None::<&[u8]>, &options);
-        self.switch(db, |_| false)?;
-        set_age_cutoff(BLOB_GC_AGE_CUTOFF)?;
-        Ok(self.garbage_and_total_bytes(db)?.1 < total_bytes)
+        self.set_options(db, false, age_cutoff, 100)?;
+        *is_on = false;
+        Ok(rewrites || self.garbage_and_total_bytes(db)?.1 < total_bytes)
     }
 
     fn property(&self, db: &DB, name: &str) -> Result<u64, StoreError> {
@@ -90,16 +106,21 @@ impl BlobGcSwitch {
         Ok((garbage_bytes, self.property(db, "rocksdb.live-blob-file-size")?))
     }
 
-    fn switch(&self, db: &DB, new_state: impl FnOnce(bool) -> bool) -> Result<(), StoreError> {
-        let mut is_on = self.is_on.lock();
-        let should_be_on = new_state(*is_on);
-        if should_be_on != *is_on {
-            let option = (GC_OPTION, if should_be_on { "true" } else { "false" });
-            db.set_options_cf(family_handle(db, self.family)?, &[option]).map_err(store_error)?;
-            *is_on = should_be_on;
-        }
-        Ok(())
+    /// While collection is on, each compaction rewrites the oldest `age_cutoff` of the blob files. RocksDB starts one
+    /// for that purpose whenever they have `start_percent` of garbage.
+    fn set_options(&self, db: &DB, is_on: bool, age_cutoff: f64, start_percent: u64) -> Result<(), StoreError> {
+        let options = [
+            ("enable_blob_garbage_collection", is_on.to_string()),
+            ("blob_garbage_collection_age_cutoff", age_cutoff.to_string()),
+            ("blob_garbage_collection_force_threshold", (start_percent as f64 / 100.0).to_string()),
+        ];
+        let options = options.each_ref().map(|(name, value)| (*name, value.as_str()));
+        db.set_options_cf(family_handle(db, self.family)?, &options).map_err(store_error)
     }
+}
+
+fn measuring_error(error: io::Error) -> StoreError {
+    StoreError::Store(format!("cannot measure the blob files: {error}"))
 }
 
 /// Returns the sizes of the database's blob files, oldest first.
@@ -112,8 +133,8 @@ fn blob_file_sizes(dir: &Path) -> io::Result<Vec<u64>> {
     sizes.filter_map(Result::transpose).collect()
 }
 
-/// Returns the fraction of the files to rewrite: about [`BLOB_GC_AGE_CUTOFF`] of their bytes, and no more than fits.
-fn age_cutoff(sizes: &[u64], free_bytes: u64) -> f64 {
+/// Returns the number of files to rewrite: about [`BLOB_GC_AGE_CUTOFF`] of their bytes, and no more than fits.
+fn files_to_rewrite(sizes: &[u64], free_bytes: u64) -> usize {
     let wanted_bytes = sizes.iter().sum::<u64>() as f64 * BLOB_GC_AGE_CUTOFF;
     let mut bytes = 0;
     let selected_files = sizes.iter().take_while(|size| {
@@ -121,8 +142,7 @@ fn age_cutoff(sizes: &[u64], free_bytes: u64) -> f64 {
         bytes += **size;
         is_wanted && bytes <= free_bytes / BLOB_GC_FREE_SPACE_DIVISOR
     });
-    // RocksDB rounds the number of files down.
-    ((selected_files.count() as f64 + 0.5) / sizes.len().max(1) as f64).min(1.0)
+    selected_files.count()
 }
 
 /// Returns whether garbage collection should be on. It starts at a high threshold and stops at a lower one, so that it
@@ -138,14 +158,12 @@ mod tests {
 
     #[test]
     fn rewritten_files_are_chosen_by_size_and_fit_on_the_disk() {
-        let file_count =
-            |sizes: &[u64], free_bytes| (age_cutoff(sizes, free_bytes) * sizes.len() as f64).floor().to_string();
         let large_and_tiny_files = [[100; 20], [1; 20]].concat();
         assert_eq!(
-            [u64::MAX, 300, 299].map(|free_bytes| file_count(&large_and_tiny_files, free_bytes)),
-            ["3", "1", "0"]
+            [u64::MAX, 300, 299].map(|free_bytes| files_to_rewrite(&large_and_tiny_files, free_bytes)),
+            [3, 1, 0]
         );
-        assert_eq!(file_count(&[100], u64::MAX), "1");
+        assert_eq!(files_to_rewrite(&[100], u64::MAX), 1);
     }
 
     #[test]

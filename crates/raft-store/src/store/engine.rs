@@ -141,6 +141,14 @@ impl Database {
         }
     }
 
+    /// The space that [`Self::reclaim_large_values`] can free, as far as it is known.
+    pub fn reclaimable_bytes(&self) -> Result<u64, StoreError> {
+        match self {
+            Self::Rocks(rocks) => rocks.reclaimable_bytes(),
+            Self::Memory(_) => Ok(0),
+        }
+    }
+
     /// The size of the write-ahead log. Zero for a database in memory.
     pub fn wal_bytes(&self) -> io::Result<u64> {
         match self {

@@ -2,9 +2,9 @@
 
 use crate::{
     limits::{
-        BACKGROUND_RATE_LIMIT_REFILL_PERIOD, BLOB_FILE_VALUE_BYTES_MIN, BLOB_GC_AGE_CUTOFF, BLOB_GC_STOP_PERCENT,
-        LEVEL0_COMPACTION_TRIGGER_FILES, METADATA_BLOCK_BYTES, OPEN_FILES_MIN, OPEN_FILES_RLIMIT_DIVISOR,
-        STATE_WAL_TO_MEMTABLE_RATIO, WRITEBACK_THRESHOLD_BYTES,
+        BACKGROUND_RATE_LIMIT_REFILL_PERIOD, BLOB_FILE_VALUE_BYTES_MIN, LEVEL0_COMPACTION_TRIGGER_FILES,
+        METADATA_BLOCK_BYTES, OPEN_FILES_MIN, OPEN_FILES_RLIMIT_DIVISOR, STATE_WAL_TO_MEMTABLE_RATIO,
+        WRITEBACK_THRESHOLD_BYTES,
     },
     resources::ResourceLimits,
 };
@@ -66,9 +66,9 @@ pub(super) fn for_family(has_large_values: bool, cache: &Cache, resources: Resou
         // the disk. Do not compress them, because they often are compressed already.
         options.set_enable_blob_files(true);
         options.set_min_blob_size(BLOB_FILE_VALUE_BYTES_MIN);
+        // Keep rewritten files as small as flushed ones, so that a nearly full disk has space to rewrite them again.
+        options.set_blob_file_size(resources.memtable_bytes / 4);
         options.set_blob_compression_type(DBCompressionType::None);
-        options.set_blob_gc_age_cutoff(BLOB_GC_AGE_CUTOFF);
-        options.set_blob_gc_force_threshold(BLOB_GC_STOP_PERCENT as f64 / 100.0);
         options.set_compression_type(DBCompressionType::None);
     }
 

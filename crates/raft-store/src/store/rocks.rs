@@ -156,6 +156,10 @@ impl RocksDatabase {
             .try_fold(false, |has_freed, switch| Ok(switch.reclaim(&self.db, bytes_min)? || has_freed))
     }
 
+    pub fn reclaimable_bytes(&self) -> Result<u64, StoreError> {
+        self.blob_gc_switches.iter().map(|switch| switch.reclaimable_bytes(&self.db)).sum()
+    }
+
     /// Writes the memtables to SST files, and waits until no compaction is due.
     pub fn flush_and_compact(&self) -> Result<(), StoreError> {
         let mut wait_options = WaitForCompactOptions::default();

@@ -261,6 +261,13 @@ fn reclaiming_frees_deleted_large_values_without_further_writes() {
 
     let used_bytes = || rocks.db().property_int_value_cf(family, "rocksdb.live-blob-file-size").expect("a property");
     assert!(!database.reclaim_large_values(u64::MAX).expect("nothing to do"));
+    database.reclaim_large_values(0).expect("the deletions are merged");
+    assert!(database.reclaimable_bytes().expect("a property") > 150 * (4 << 10));
+
+    // The checkpoint keeps the old files, so one call must not rewrite all of them.
+    assert!(database.reclaim_large_values(0).expect("compacted"));
+    assert!(used_bytes() > Some(370 * (4 << 10)), "{:?} bytes are left", used_bytes());
+
     let freeing_count = (0..30).filter(|_| database.reclaim_large_values(0).expect("compacted")).count();
     assert!(freeing_count > 0 && used_bytes() < Some(230 * (4 << 10)), "{:?} bytes are left", used_bytes());
     assert!(
