@@ -5,11 +5,11 @@
 //! statements are in force. If their texts are too long even for that, it keeps none, and a recovery removes more.
 
 use crate::{
-    format::V16,
     restrictions::{
         statements::parse_grant,
         values::{common_prefix, is_literal_or_prefix, literal_prefix},
     },
+    upgrade::BOUNDED_COMPARISONS,
 };
 use bulkhead_cell_limits::restrictions::{
     BYTES_PER_WEIGHT, COMPARISONS_MAX, COMPARISONS_PER_STATEMENT_PAIR, UNCOMPARED_BYTES_MAX, WEIGHT_PER_PATTERN,
@@ -80,7 +80,7 @@ pub struct ComparisonBudget {
 impl ComparisonBudget {
     /// Older formats have no bound.
     pub fn for_format(cell_format: u8) -> Self {
-        let comparisons = if cell_format >= V16 { COMPARISONS_MAX } else { usize::MAX };
+        let comparisons = if BOUNDED_COMPARISONS.is_open_at(cell_format) { COMPARISONS_MAX } else { usize::MAX };
         Self { comparisons, uncompared_bytes: UNCOMPARED_BYTES_MAX }
     }
 
