@@ -133,7 +133,12 @@ fn put_through_spool(simulation: &mut CellSimulation, key: &str, content: Bytes)
     let request = put_object::Request::new(BUCKET.into(), key.into(), Body::from_bytes(content));
     call_last_node(simulation, |node| async move {
         let budget = node.memory_budgets.incoming.for_account(test_account_id());
-        let all_memory = budget.acquire_up_to(u64::MAX).await.map_err(|error| error.to_string())?;
+        // The chunks are so small that they can also use the reserve for small bodies.
+        let mut all_memory = Vec::new();
+        while let Ok(reservation) = budget.acquire(node.chunking.chunk_bytes).await {
+            all_memory.push(reservation);
+        }
+
         let release_memory = async {
             while node.spool.used_bytes() == 0 {
                 sleep(SPOOL_POLL_INTERVAL).await;
