@@ -338,7 +338,7 @@ impl Replica {
 
         let store_error = |error: &dyn std::error::Error| crate::StoreError::Store(error.to_string());
         let store = Arc::clone(&self.inner.store);
-        let reclaim = tasks.run_blocking_work(move || store.database().reclaim_large_values(bytes_min));
+        let reclaim = tasks.run_blocking_work(move || store.reclaim_large_values(bytes_min));
         let has_freed = reclaim.await.map_err(|error| store_error(&error))??;
         if has_freed {
             // The current checkpoint has hard links to the obsolete files.

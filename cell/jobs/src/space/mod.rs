@@ -68,6 +68,8 @@ impl SpacePolicy {
 pub struct SharedSpaceState {
     policy: Mutex<SpacePolicy>,
     pub(crate) garbage_progress: Mutex<GarbageProgress>,
+    /// When a blob last had both copies and shards, or a compaction of the index last made files obsolete.
+    reclaimed_at: Mutex<Option<Instant>>,
     /// Notified when the garbage job may be able to free more.
     pub(crate) garbage_became_unread: Arc<Notify>,
 }
@@ -103,8 +105,6 @@ pub struct SpaceController {
     index_time: Timestamp,
     /// The total of uploaded bytes at the steps of the last [`RECLAIM_TIME`].
     upload_totals: VecDeque<(Instant, u64)>,
-    /// When a blob last had both copies and shards.
-    coded_at: Option<Instant>,
     observation: Observation,
 }
 
@@ -121,7 +121,6 @@ impl SpaceController {
             survey: GarbageSurvey::default(),
             index_time: Timestamp::default(),
             upload_totals: VecDeque::new(),
-            coded_at: None,
             observation: Observation::default(),
         }
     }
@@ -225,7 +224,7 @@ fn observe_sizes(
         garbage_bytes: garbage_raw_bytes / AZS_PER_RAW_BYTE + raw_usage.copies_and_shards,
         garbage_in_use_bytes: in_use_raw_bytes / AZS_PER_RAW_BYTE,
         index_garbage_bytes: index.replica().reclaimable_bytes()?,
-        is_coding: raw_usage.copies_and_shards > 0,
+        is_reclaiming: raw_usage.copies_and_shards > 0,
         is_raw_space_low: budget.is_some_and(|budget| budget.is_low_on_space(raw_usage)),
         ..Observation::default()
     })
@@ -256,7 +255,10 @@ impl Job for SpaceController {
         let reports = self.exchange.reports_of(&members, chunks.node());
         let node_rate = self.measure_upload_rate();
         let now = env.clock.now();
-        self.coded_at = sizes.is_coding.then_some(now).or(self.coded_at);
+        if sizes.is_reclaiming {
+            *stats.space.reclaimed_at.lock() = Some(now);
+        }
+        let is_reclaiming = stats.space.reclaimed_at.lock().is_some_and(|time| now < time + RECLAIM_TIME);
 
         // Measure the disks last. Garbage that is freed meanwhile then counts twice, which drops no history.
         self.observation = Observation {
@@ -271,7 +273,7 @@ impl Job for SpaceController {
             is_upgrade_unfinished: !FULL_FREE_MARGIN.is_open_at(index.replica().format_version()),
             nodes_per_az: members.len().div_ceil(az_count.max(1)) as u64,
             capacity_bytes: self.capacity_bytes,
-            is_coding: self.coded_at.is_some_and(|coded_at| now < coded_at + RECLAIM_TIME),
+            is_reclaiming,
             written_bytes_per_second: reports.iter().flatten().map(|report| report.uploaded_bytes_per_second).sum(),
             ..sizes
         };
@@ -330,6 +332,7 @@ impl Job for IndexCompaction {
         if let Some(bytes_min) = stats.space.policy().decision.and_then(|decision| decision.compact_index_from_bytes)
             && index.replica().reclaim_large_values(bytes_min, &env.tasks).await?
         {
+            *stats.space.reclaimed_at.lock() = Some(env.clock.now());
             return Ok(INDEX_COMPACTION_PAUSE_MIN);
         }
         Ok(INDEX_COMPACTION_PAUSE_MIN.max((env.clock.now() - started_at) * INDEX_COMPACTION_PAUSE_FACTOR))

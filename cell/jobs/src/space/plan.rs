@@ -42,8 +42,8 @@ pub struct Observation {
     pub index_garbage_bytes: u64,
     /// Whether a coded cell is running out of raw space.
     pub is_raw_space_low: bool,
-    /// Whether blobs were coded recently. Their copies count as used from when they may be freed until they are.
-    pub is_coding: bool,
+    /// Whether blobs were coded or the index was compacted recently. The old files count as used until they are gone.
+    pub is_reclaiming: bool,
     pub written_bytes_per_second: u64,
 }
 
@@ -124,7 +124,7 @@ pub fn decide(observation: &Observation) -> Decision {
         request: Some(SpaceRequest {
             history_bytes_max,
             upload_bytes_per_second_max,
-            does_live_data_fit: does_live_data_fit || observation.is_coding,
+            does_live_data_fit: does_live_data_fit || observation.is_reclaiming,
         }),
         ..decision
     }

@@ -90,8 +90,8 @@ fn unfinished_upgrade_drops_history_only_for_the_space_that_must_be_free() {
 
 #[test]
 fn uploads_to_a_full_disk_wait_while_the_copies_of_coded_blobs_are_freed() {
-    let full_disk = |is_coding| Observation { is_coding, ..node(-10, 0, 0, 0) };
-    assert_eq!([false, true].map(|is_coding| request(full_disk(is_coding)).does_live_data_fit), [false, true]);
+    let full_disk = |is_reclaiming| Observation { is_reclaiming, ..node(-10, 0, 0, 0) };
+    assert_eq!([false, true].map(|is_reclaiming| request(full_disk(is_reclaiming)).does_live_data_fit), [false, true]);
 }
 
 #[test]

@@ -89,6 +89,7 @@ pub(crate) struct Store {
     pub pending_time: PendingTime,
     view_requests: exact_views::ViewRequests,
     is_stalled: AtomicBool,
+    reclaim_count: AtomicU64,
 }
 
 /// The last log id, the membership and the format version that a database has applied.
@@ -144,6 +145,7 @@ impl Store {
             pending_time: PendingTime::default(),
             view_requests: Mutex::default(),
             is_stalled: AtomicBool::new(false),
+            reclaim_count: AtomicU64::new(0),
             dir,
             families,
             cache_bytes,
@@ -170,6 +172,17 @@ impl Store {
     /// Whether the next entry cannot be applied because it needs damaged rows. Only a rebuild helps.
     pub fn is_stalled(&self) -> bool {
         self.is_stalled.load(Ordering::SeqCst)
+    }
+
+    /// Calls [`Database::reclaim_large_values`], and counts the calls that have made a file obsolete.
+    pub fn reclaim_large_values(&self, bytes_min: u64) -> Result<bool, StoreError> {
+        let has_freed = self.database().reclaim_large_values(bytes_min)?;
+        self.reclaim_count.fetch_add(has_freed.into(), Ordering::Relaxed);
+        Ok(has_freed)
+    }
+
+    pub fn reclaim_count(&self) -> u64 {
+        self.reclaim_count.load(Ordering::Relaxed)
     }
 
     /// Records that a command could not read the state.

@@ -277,6 +277,40 @@ fn reclaiming_frees_deleted_large_values_without_further_writes() {
     );
 }
 
+#[tokio::test]
+async fn verification_continues_in_a_later_checkpoint() {
+    let (dir, store) = new_store();
+    let database = store.database();
+    let Database::Rocks(rocks) = &*database else { panic!("the state is on RocksDB") };
+    let family = rocks.db().cf_handle(LARGE_VALUES_FAMILY.name).expect("the column family exists");
+    for key in 0..3_u8 {
+        rocks.db().put_cf(family, [key], vec![key; CHECKPOINT_VERIFY_STEP_BYTES]).expect("written");
+        database.flush_and_compact().expect("flushed");
+    }
+
+    // Each value is one batch, and has a file of its own. Damage the last.
+    let first_checkpoint = dir.path().join("first");
+    database.checkpoint(&first_checkpoint).expect("a checkpoint");
+    let paths = files::list_dir(&first_checkpoint).expect("listed").into_iter();
+    let last_blob = paths.filter(|path| path.extension().is_some_and(|extension| extension == "blob")).max();
+    let last_blob = last_blob.expect("a blob file");
+    let mut bytes = fs::read(&last_blob).expect("read");
+    bytes[100_000] ^= 1;
+    fs::write(last_blob, bytes).expect("damaged");
+
+    let env = bulkhead_service::Env::for_tests(1);
+    let mut unread = None;
+    for number in 0..20 {
+        let checkpoint = dir.path().join(number.to_string());
+        database.checkpoint(&checkpoint).expect("a checkpoint");
+        match verify::verify_part(checkpoint, verify::VerifyPurpose::Installation, unread, || true, &env).await {
+            Ok(rest) => unread = Some(rest.expect("the damage is not skipped")),
+            Err(error) => return assert!(number > 0 && matches!(error, verify::VerifyError::Damaged(_)), "{error}"),
+        }
+    }
+    panic!("the verification makes no progress");
+}
+
 /// The most bytes that one lookup may read: one filter block, one index block and one data block, which vary a little
 /// in size.
 const LOOKUP_BYTES_MAX: u64 = 16 << 10;

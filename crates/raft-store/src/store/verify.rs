@@ -33,32 +33,57 @@ pub(crate) enum VerifyPurpose {
     Scrub,
 }
 
+/// The rows that a verification has yet to read.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct UnreadRows {
+    /// The families that have not been read completely. The last one is read first.
+    families: Vec<String>,
+    next_key: Vec<u8>,
+}
+
 /// Verifies the database in `dir` without changing it.
 pub(crate) async fn verify(dir: PathBuf, purpose: VerifyPurpose, env: &Env) -> Result<(), VerifyError> {
+    verify_part(dir, purpose, None, || false, env).await.map(drop)
+}
+
+/// Verifies the `unread` rows, or else all rows, and asks `should_stop` after each batch. Returns the rows that are
+/// left, which can be verified in a later checkpoint of the same database.
+pub(crate) async fn verify_part(
+    dir: PathBuf,
+    purpose: VerifyPurpose,
+    unread: Option<UnreadRows>,
+    should_stop: impl Fn() -> bool,
+    env: &Env,
+) -> Result<Option<UnreadRows>, VerifyError> {
     if MemoryDatabase::has_checkpoint(&dir) {
-        return MemoryDatabase::verify(&dir).map_err(|error| VerifyError::Damaged(error.to_string()));
+        return MemoryDatabase::verify(&dir).map(|()| None).map_err(|error| VerifyError::Damaged(error.to_string()));
     }
     let open = move || match purpose {
         VerifyPurpose::Installation => CheckpointScan::open(&dir, false),
         VerifyPurpose::Scrub => CheckpointScan::open(&dir, true).or_else(|_| CheckpointScan::open(&dir, false)),
     };
     let mut scan = env.tasks.run_blocking_work(open).await??;
+    scan.unread = unread.unwrap_or(scan.unread);
 
-    while !scan.remaining_families.is_empty() {
+    loop {
         let started_at = env.clock.now();
         scan = env.tasks.run_blocking_work(move || scan.read_next_batch().map(|()| scan)).await??;
+        if scan.unread.families.is_empty() {
+            return Ok(None);
+        }
+
         if purpose == VerifyPurpose::Scrub {
             tokio::time::sleep((env.clock.now() - started_at) * SCRUB_PAUSE_FACTOR).await;
         }
+        if should_stop() {
+            return Ok(Some(scan.unread));
+        }
     }
-    Ok(())
 }
 
 struct CheckpointScan {
     db: DB,
-    /// The families that have not been read completely. The last one is read first.
-    remaining_families: Vec<String>,
-    next_key: Vec<u8>,
+    unread: UnreadRows,
 }
 
 impl CheckpointScan {
@@ -73,26 +98,26 @@ impl CheckpointScan {
             .iter()
             .map(|name| ColumnFamilyDescriptor::new(name, options::for_family(false, &cache, resources)));
         let db = DB::open_cf_descriptors_read_only(&options, dir, descriptors, false)?;
-        Ok(Self { db, remaining_families: families, next_key: Vec::new() })
+        Ok(Self { db, unread: UnreadRows { families, next_key: Vec::new() } })
     }
 
     fn read_next_batch(&mut self) -> Result<(), rocksdb::Error> {
-        let Some(name) = self.remaining_families.last() else { return Ok(()) };
+        let Some(name) = self.unread.families.last() else { return Ok(()) };
         let family = self.db.cf_handle(name).expect("all families were opened");
         let mut rows = self.db.raw_iterator_cf_opt(family, ReadOptions::default());
-        rows.seek(std::mem::take(&mut self.next_key));
+        rows.seek(std::mem::take(&mut self.unread.next_key));
 
         let mut bytes = 0;
         while let Some((key, value)) = rows.item() {
             if bytes >= CHECKPOINT_VERIFY_STEP_BYTES {
-                self.next_key = key.to_vec();
+                self.unread.next_key = key.to_vec();
                 return Ok(());
             }
             bytes += key.len() + value.len();
             rows.next();
         }
 
-        self.remaining_families.pop();
+        self.unread.families.pop();
         rows.status()
     }
 }
