@@ -9,7 +9,13 @@ from pathlib import Path
 from support.coded import MIB, Cell, coded
 from support.fleet import DEADLINE_SECONDS, one_cell, read, wait
 from support.signals import problems
-from support.storage import SHARED_DEVICE, damaged, is_unreadable, mount, wait_for_copies
+from support.storage import (
+    SHARED_DEVICE,
+    damaged,
+    is_unreadable,
+    mount,
+    wait_for_copies,
+)
 from support.tools import REPOSITORY
 from support.traffic import Writer
 
