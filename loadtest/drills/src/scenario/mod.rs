@@ -1,5 +1,6 @@
 //! The fault tests and benchmarks, one module each. [`runner`] describes how a drill is composed.
 
+mod backup_target;
 pub mod bench;
 pub mod bigobject;
 pub mod chaos;

@@ -1,7 +1,9 @@
 //! A standalone server on a small machine: `memory-cap` offers it more than its memory can hold, and `idle-memory`
 //! measures what it needs without requests.
 
-use super::{objects::ObjectSet, performance_targets::PerformanceTargets, traffic::ErrorCounts};
+use super::{
+    backup_target::set_backup_target, objects::ObjectSet, performance_targets::PerformanceTargets, traffic::ErrorCounts,
+};
 use crate::{
     faults::{ServerOptions, StandaloneServer, connect_as_distant_client},
     limits::{
@@ -12,7 +14,6 @@ use crate::{
 use bulkhead_loadtest::{
     client::Outcome,
     clock,
-    fleet::LocalCluster,
     limits::CONNECT_TIMEOUT,
     load::{BucketClient, LoadAccount, Request, VerifiedOutcome},
     machine,
@@ -20,7 +21,7 @@ use bulkhead_loadtest::{
 };
 use clap::{Args, value_parser};
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
-use std::{collections::BTreeMap, fs, net::SocketAddr, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, net::SocketAddr, sync::Arc, time::Duration};
 use tokio::{
     io::AsyncWriteExt as _,
     net::TcpStream,
@@ -102,7 +103,7 @@ async fn overload(options: &MemoryCapOptions, server: &mut StandaloneServer) -> 
     let cluster = server.cluster();
     let mut objects = ObjectSet::new(&account);
     objects.write("earlier", &vec![options.size; options.earlier_objects() as usize]).await?;
-    set_backup_target(&cluster).await?;
+    set_backup_target(&cluster, &cluster.data_dir().with_file_name("backups")).await?;
 
     let connections = send_unfinished_requests(account.target.address(), options.unfinished).await;
     println!("{} of {} unfinished requests were sent", connections.len(), options.unfinished);
@@ -139,16 +140,6 @@ async fn overload(options: &MemoryCapOptions, server: &mut StandaloneServer) -> 
     println!("the server had at most {} MiB resident", server.peak_resident_bytes()? >> 20);
     println!("verified: {}", objects.verify().await?);
     targets.ensure_all_met("memory-cap")
-}
-
-async fn set_backup_target(cluster: &LocalCluster) -> anyhow::Result<()> {
-    let target = cluster.data_dir().with_file_name("backups");
-    let key_file = cluster.data_dir().with_file_name("backups.key");
-    fs::create_dir(&target)?;
-    fs::write(&key_file, "0f".repeat(32))?;
-
-    let arguments = ["backup", "target", &target.to_string_lossy(), "--key-file", &key_file.to_string_lossy()];
-    cluster.run_cli(&arguments).await.map(drop)
 }
 
 /// Returns the connections on which the bytes were sent. The server is free to refuse or close any of them.

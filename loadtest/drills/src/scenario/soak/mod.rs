@@ -7,6 +7,7 @@ mod expiring;
 mod samples;
 
 use super::{
+    backup_target::set_backup_target,
     overwrites::{Overwriters, OverwrittenObjects, free_bytes},
     performance_targets::PerformanceTargets,
     probe_clients::ProbeClients,
@@ -33,7 +34,6 @@ use bulkhead_loadtest::{
 use clap::{Args, value_parser};
 use expiring::ExpiringObjects;
 use futures::future::try_join3;
-use rand::RngExt as _;
 use samples::{Quantity, Samples};
 use std::{
     cell::RefCell,
@@ -95,7 +95,7 @@ struct Soak<'s> {
 
 async fn soak(options: &Options, fixture: &mut Fixture) -> anyhow::Result<()> {
     fixture.lift_rate_limits().await?;
-    set_backup_target(fixture).await?;
+    set_backup_target(&fixture.cluster, &fixture.cluster.data_dir().join("soak-backups")).await?;
     let day_length = Duration::from_secs((options.seconds / 10).clamp(1, SOAK_DAY_SECONDS_MAX));
     let expiring = ExpiringObjects::set_up(fixture, day_length).await?;
 
@@ -138,16 +138,6 @@ async fn soak(options: &Options, fixture: &mut Fixture) -> anyhow::Result<()> {
         samples.judge(&mut targets);
     }
     targets.ensure_all_met("soak")
-}
-
-async fn set_backup_target(fixture: &mut Fixture) -> anyhow::Result<()> {
-    let target = fixture.cluster.data_dir().join("soak-backups");
-    let key_file = fixture.cluster.data_dir().join("soak-backups.key");
-    fs::create_dir(&target)?;
-    fs::write(&key_file, format!("{:032x}{:032x}\n", fixture.rng.random::<u128>(), fixture.rng.random::<u128>()))?;
-
-    let arguments = ["backup", "target", &target.to_string_lossy(), "--key-file", &key_file.to_string_lossy()];
-    fixture.cluster.run_cli(&arguments).await.map(drop)
 }
 
 impl Soak<'_> {
