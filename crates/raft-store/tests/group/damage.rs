@@ -12,7 +12,7 @@ use axum::{
 };
 use bulkhead_model::NodeId;
 use bulkhead_raft_store::{StateReader as _, StoreError};
-use bulkhead_service::Env;
+use bulkhead_service::{Env, durable::not_found_as_none};
 use futures::{
     FutureExt as _,
     future::{join_all, select_all},
@@ -20,6 +20,7 @@ use futures::{
 use std::{
     collections::{BTreeMap, BTreeSet},
     fs,
+    io::Read as _,
     os::unix::fs::FileExt as _,
     path::Path,
     sync::{
@@ -54,14 +55,16 @@ fn corrupt_state_files(dir: &Path, name_fragment: &str, text: &[u8]) {
     let mut changed_files = 0;
     for entry in fs::read_dir(dir.join("state").join(generation)).expect("listed") {
         let entry = entry.expect("listed");
-        if entry.file_name().to_string_lossy().contains(name_fragment)
-            && let Some(offset) = fs::read(entry.path())
-                .unwrap_or_default()
-                .windows(text.len())
-                .take(1 << 16)
-                .position(|window| window == text)
-        {
-            let file = fs::File::options().write(true).open(entry.path()).expect("writable");
+        if !entry.file_name().to_string_lossy().contains(name_fragment) {
+            continue;
+        }
+
+        // RocksDB may delete an obsolete file at any time.
+        let file = fs::File::options().read(true).write(true).open(entry.path());
+        let Some(file) = not_found_as_none(file).expect("writable") else { continue };
+        let mut start = Vec::new();
+        (&file).take(1 << 16).read_to_end(&mut start).expect("readable");
+        if let Some(offset) = start.windows(text.len()).position(|window| window == text) {
             file.write_all_at(b"!", offset as u64).expect("written");
             changed_files += 1;
         }
@@ -100,7 +103,8 @@ async fn assert_intact(cluster: &Cluster) {
 async fn damaged_checkpoint_is_not_installed_and_its_sender_is_rebuilt() {
     let mut cluster = cluster_with_flushed_value().await;
     let leader = cluster.leader().await;
-    write_key_batches(cluster.node(leader.0), "", 20, &"x".repeat(16 << 10)).await;
+    // These keys sort after the damaged one, so a verification reaches the damage without reading them.
+    write_key_batches(cluster.node(leader.0), "z", 20, &"x".repeat(16 << 10)).await;
     cluster.wait_until("the logs are purged", |cluster| cluster.nodes().all(is_log_purged)).await;
 
     let leader = cluster.leader().await;
@@ -265,7 +269,9 @@ async fn rows_that_are_each_intact_on_one_node_are_merged_during_writes() {
         cluster.node(1).replica.propose(put_command(key, "x"), deadline()).await.expect("written");
     }
     for node in cluster.nodes() {
+        // Releasing a view makes RocksDB rewrite the flushed SST file. That must end before the file is damaged.
         node.replica.linearizable_view(deadline()).await.expect("a view");
+        node.replica.flush_state().expect("flushed");
     }
 
     for id in 1..=3 {
