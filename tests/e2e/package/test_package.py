@@ -177,4 +177,4 @@ def test_page_for_three_servers_is_short():
 @pytest.mark.unstarted
 def test_training_workload_runs(fleet):
     env = {"TRAINING_PORT": str(fleet.port)}
-    run_tool(REPOSITORY / "deploy/package/train", fleet.programs, fleet.dir / "profiles", 0.05, home=fleet.dir, env=env)
+    run_tool(REPOSITORY / "deploy/package/train", fleet.programs, f"{fleet.dir}/profiles", 0.05, home=fleet.dir, env=env)
