@@ -17,7 +17,7 @@ use super::{
 use crate::{
     faults::{ClusterOptions, outage},
     limits::{
-        SDK_TIMEOUT, SOAK_BACKUP_TIMEOUT, SOAK_CLIENT_COUNT, SOAK_DAY_SECONDS_MAX, SOAK_INTERVALS, SOAK_OBJECT_BYTES,
+        SOAK_BACKUP_TIMEOUT, SOAK_CLIENT_COUNT, SOAK_DAY_SECONDS_MAX, SOAK_INTERVALS, SOAK_OBJECT_BYTES,
         SOAK_OVERWRITE_INTERVAL, SOAK_REQUEST_INTERVAL,
     },
     service_under_test::ServiceOptions,
@@ -102,14 +102,11 @@ async fn soak(options: &Options, fixture: &mut Fixture) -> anyhow::Result<()> {
     let account = &fixture.account;
     let usable_bytes = free_bytes(&fixture.storage().await?)?;
     let objects = OverwrittenObjects::fill(account, usable_bytes, options.percent, SOAK_OBJECT_BYTES).await?;
-    // A nearly full cell slows uploads down, so the clients wait as long as an SDK does.
-    let profile = TrafficProfile::WithPauses;
-    let traffic = TrafficClients::start_with_timeout(account, SOAK_CLIENT_COUNT, options.seed, profile, SDK_TIMEOUT);
     let soak = Soak {
         options,
         fixture,
         started_at: clock::now(),
-        traffic,
+        traffic: TrafficClients::start(account, SOAK_CLIENT_COUNT, options.seed, TrafficProfile::WithPauses),
         probes: ProbeClients::start(account, SOAK_CLIENT_COUNT, SOAK_REQUEST_INTERVAL),
         expiring,
         overwriters: objects.start_overwriting(1, Some(SOAK_OVERWRITE_INTERVAL), options.seed).into(),

@@ -88,17 +88,6 @@ impl Deref for TrafficClients {
 impl TrafficClients {
     /// Starts `clients` clients.
     pub fn start(account: &LoadAccount, clients: u64, seed: u64, profile: TrafficProfile) -> Self {
-        Self::start_with_timeout(account, clients, seed, profile, SCENARIO_REQUEST_TIMEOUT)
-    }
-
-    /// Starts `clients` clients that give up on a request after `timeout`.
-    pub fn start_with_timeout(
-        account: &LoadAccount,
-        clients: u64,
-        seed: u64,
-        profile: TrafficProfile,
-        timeout: Duration,
-    ) -> Self {
         let keys_of_client = |number| TrackedBucket {
             account: account.clone(),
             ledger: WriteLedger::new(&format!("client-{number:02}/"), KEYS_PER_CLIENT),
@@ -119,8 +108,7 @@ impl TrafficClients {
         let mut workers = BackgroundWorkers::default();
         for number in 0..shared.keys.len() {
             let rng = StdRng::seed_from_u64(seed ^ (number as u64) << 32);
-            let session = signed_session(account).with_timeout(timeout);
-            let client = Client { number, session, rng, shared: shared.clone() };
+            let client = Client { number, session: signed_session(account), rng, shared: shared.clone() };
             workers.spawn(client, None, |_| ());
         }
 
